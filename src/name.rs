@@ -13,6 +13,9 @@ const MAX_NAME_BYTES: usize = 63;
 /// An inbox's name must leave room for the suffix that its partitions and their indexes get.
 const MAX_TABLE_BYTES: usize = MAX_NAME_BYTES - "_YYYY_MM_DD_pkey".len();
 
+/// The schema of a name that is written without one.
+const DEFAULT_SCHEMA: &str = "public";
+
 /// The name of a role, a schema or a column, as the catalog stores it.
 #[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord, Deserialize, Serialize)]
 pub(crate) struct Identifier(pub(crate) String);
@@ -36,7 +39,7 @@ pub struct InvalidTable(&'static str);
 impl QualifiedName {
     pub(crate) fn default_inbox() -> Self {
         Self {
-            schema: "public".into(),
+            schema: DEFAULT_SCHEMA.into(),
             name: "inbox".into(),
         }
     }
@@ -85,7 +88,7 @@ impl QualifiedName {
 
     /// The name as shown in messages. The schema is left out if it is `public`.
     pub(crate) fn short(&self) -> String {
-        if self.schema == "public" {
+        if self.schema == DEFAULT_SCHEMA {
             quote_if_needed(&self.name)
         } else {
             self.to_string()
@@ -104,7 +107,7 @@ pub(crate) fn quote(name: &str) -> String {
 
 /// Formats an identifier for display, with quotes only if it could not be parsed back without them.
 fn quote_if_needed(name: &str) -> String {
-    let is_plain = read_name(name).is_ok_and(|(read, _)| read == name);
+    let is_plain = read_name(name).is_ok_and(|(parsed, _)| parsed == name);
     if is_plain {
         name.to_owned()
     } else {
@@ -141,7 +144,11 @@ impl FromStr for QualifiedName {
                 let schema = first;
                 (Self { schema, name }, rest)
             }
-            None => (Self::default_inbox().sibling(first), after_first),
+            None => {
+                let schema = DEFAULT_SCHEMA.to_owned();
+                let name = first;
+                (Self { schema, name }, after_first)
+            }
         };
 
         if rest.starts_with('.') {

@@ -44,7 +44,7 @@ pub(super) fn kind_of(stage: Stage, error: &AnyError) -> ErrorKind {
 }
 
 /// Whether a migration may have changed the result of a statement that the connection has prepared.
-pub(super) fn is_stale_statement(error: &AnyError) -> bool {
+pub(super) fn may_be_stale_statement(error: &AnyError) -> bool {
     server_error(error).is_some_and(|error| error.code() == sqlstate::FEATURE_NOT_SUPPORTED)
 }
 
@@ -52,7 +52,7 @@ pub(super) fn is_stale_statement(error: &AnyError) -> bool {
 fn kind_at_begin(error: &AnyError) -> ErrorKind {
     match kind_in_own_statement(Stage::Begin, error) {
         ErrorKind::Misconfigured => ErrorKind::Misconfigured,
-        // At this stage it means a missing database or role, or a refused certificate.
+        // Here `Blocked` means a missing database or role, or a refused certificate.
         ErrorKind::Blocked => ErrorKind::Refused,
         // Whatever else keeps a transaction from beginning may pass by itself.
         _ => ErrorKind::Unavailable,
@@ -79,21 +79,23 @@ fn kind_in_own_statement(stage: Stage, error: &AnyError) -> ErrorKind {
 /// An outage takes precedence over a handler's rejection, because a handler that rejects on every
 /// error would otherwise dead-letter valid messages.
 fn kind_in_handler(error: &AnyError) -> ErrorKind {
-    let cause = if let Some(error) = server_error(error) {
+    let kind_of_cause = if let Some(error) = server_error(error) {
         kind_by_sqlstate(Stage::Handler, error)
     } else if let Some(kind) = kind_of_hidden_sqlx_error(error) {
         kind
     } else {
         // An error of this library has its kind as its source.
-        find(error).copied().unwrap_or(ErrorKind::Handler)
+        let nested_kind = find::<ErrorKind>(error).copied();
+        nested_kind.unwrap_or(ErrorKind::Handler)
     };
 
     // The handler's request to reject or retry counts only if the message is to blame. A session
     // that the server has ended keeps its kind too, because its text names the remedy.
-    let overrides_request = Blame::of(cause) != Blame::Message || cause == ErrorKind::TimedOut;
-    match find(error) {
+    let overrides_request =
+        Blame::of(kind_of_cause) != Blame::Message || kind_of_cause == ErrorKind::TimedOut;
+    match find::<Request>(error) {
         Some(Request::RetryAfter(..)) => ErrorKind::Postponed,
-        _ if overrides_request => cause,
+        _ if overrides_request => kind_of_cause,
         Some(Request::Reject(_)) => ErrorKind::Rejected,
         Some(Request::Retry(_)) | None => ErrorKind::Handler,
     }

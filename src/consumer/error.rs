@@ -74,7 +74,7 @@ impl Error {
 
     /// Whether the message was rejected with `Failure::reject`. Any other rejection is only a
     /// suspicion, because a wrong setting or a changed inbox rejects every message in the same way.
-    pub(super) fn is_final(&self) -> bool {
+    pub(super) fn is_final_rejection(&self) -> bool {
         self.kind == ErrorKind::Rejected && matches!(self.find(), Some(Request::Reject(_)))
     }
 
@@ -86,7 +86,7 @@ impl Error {
     /// Whether a new connection may help. It may reach a new primary, and it has no stale prepared
     /// statements.
     pub(super) fn needs_new_connection(&self) -> bool {
-        self.kind == ErrorKind::Unavailable || classify::is_stale_statement(&*self.cause)
+        self.kind == ErrorKind::Unavailable || classify::may_be_stale_statement(&*self.cause)
     }
 }
 

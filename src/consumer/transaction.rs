@@ -214,7 +214,8 @@ impl Drop for Lease {
 /// exception is a session that the server has ended because the handler was too slow.
 fn with_lost_connection(mut error: Error, rollback_error: sqlx::Error) -> Error {
     if Blame::of(error.kind) == Blame::Message && error.kind != ErrorKind::TimedOut {
-        // If the handler has sent nothing since, the server's reason is the answer to the rollback.
+        // If the handler has sent nothing since the session ended, the rollback receives the
+        // server's reason for ending it.
         let reason = Error::from_stage(Stage::Handler, rollback_error);
         if reason.kind == ErrorKind::TimedOut {
             error = reason;

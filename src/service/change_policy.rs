@@ -62,7 +62,8 @@ pub(crate) fn preview(inbox: &Inbox, settings: &Settings, now: DateTime<Utc>) ->
         return changed;
     }
     changed.stored.change(settings, now);
-    // The observation has already counted the days that the old retention was about to remove.
+    // The observation has advanced `removed_until` over the days that the old retention was about
+    // to remove. A new retention may keep them, so go back to the stored value.
     if let Some(stored) = inbox.parent.stored_policy() {
         changed.stored.removed_until = stored.removed_until;
     }

@@ -102,9 +102,9 @@ impl Error {
     }
 
     /// Prefixes the message with the operation that failed, as in `set up public.inbox: …`.
-    pub(crate) fn context(self, attempt: impl fmt::Display) -> Self {
+    pub(crate) fn context(self, operation: impl fmt::Display) -> Self {
         Self {
-            message: format!("{attempt}: {}", self.message),
+            message: format!("{operation}: {}", self.message),
             ..self
         }
     }
@@ -126,7 +126,7 @@ impl ErrorKind {
             "3D000" => Self::NoDatabase,
             // too_many_connections
             "53300" => Self::NoFreeConnection,
-            // inboxd's own codes: a row matches `keep_while`, and the test insert was accepted.
+            // The codes of inboxd's own SQL that have a kind of their own.
             "IX004" => Self::UnfinishedWork,
             "IX005" => Self::AcceptedTwice,
             "IX010" => Self::TableDiffers,

@@ -25,9 +25,10 @@ pub(crate) fn timestamp(instant: DateTime<Utc>) -> String {
     instant.format("%Y-%m-%d %H:%M:%S UTC").to_string()
 }
 
-/// Rounds a duration to one unit, such as `3 days`, `5 hours` or `20 minutes`.
+/// Rounds a duration down to one unit, such as `3 days`, `5 hours` or `20 minutes`. The result is
+/// at least `1 minute`.
 pub(crate) fn rounded(duration: TimeDelta) -> String {
-    // Round to the nearest minute, so that a moment less than three days is still `3 days`.
+    // First round to the nearest minute, so that a moment less than three days is still `3 days`.
     let minutes = (duration.num_seconds() + 30) / 60;
     let hours = minutes / 60;
     let days = hours / 24;
@@ -78,6 +79,7 @@ pub(crate) fn bytes(bytes: i64) -> String {
 }
 
 /// Formats a setting such as the retention in whole days, or else in hours: `7 days`, `36 hours`.
+/// A part of an hour is rounded up.
 pub(crate) fn duration(duration: Duration) -> String {
     let hours = duration.as_secs().div_ceil(SECONDS_PER_HOUR);
     if hours.is_multiple_of(HOURS_PER_DAY) {

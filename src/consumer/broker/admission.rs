@@ -15,7 +15,7 @@ use crate::consumer::{BoxError, Error, ErrorKind, Failure, Message, MessageId};
 /// Prepares a message for the queue. One that must not reach the handler is queued too, with the
 /// error for which it is rejected.
 pub(super) fn admit<R>(settings: &Settings, received: Received<R>) -> Arrival<R> {
-    let mut arrival = identify(settings, received);
+    let mut arrival = to_arrival(settings, received);
     if let DeliveryLimit::Reached = arrival.received.limit {
         // This is final even during a pause, because the broker is about to drop the message.
         let reason = "the broker has delivered it too often; it may crash the process";
@@ -24,8 +24,9 @@ pub(super) fn admit<R>(settings: &Settings, received: Received<R>) -> Arrival<R>
     arrival
 }
 
-/// Calls the user's functions for the id, the ordering key and the columns.
-fn identify<R>(settings: &Settings, mut received: Received<R>) -> Arrival<R> {
+/// Restores the identity of a replayed dead letter, and then calls the user's functions for the id,
+/// the ordering key and the columns.
+fn to_arrival<R>(settings: &Settings, mut received: Received<R>) -> Arrival<R> {
     dead_letter::restore_identity(&mut received.delivery);
     // The consumer counts attempts itself, whatever number the source has set.
     received.delivery.attempt = 1;

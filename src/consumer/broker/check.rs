@@ -112,7 +112,7 @@ async fn resolve_columns(
     let table = settings.inbox.read_table(connection).await?;
     let name_column = match &settings.name_column {
         Some(column) => Some(column.clone()),
-        None if table.has_in_key(DEFAULT_NAME_COLUMN) => Some(DEFAULT_NAME_COLUMN.to_owned()),
+        None if table.has_key_column(DEFAULT_NAME_COLUMN) => Some(DEFAULT_NAME_COLUMN.to_owned()),
         None => None,
     };
 
@@ -127,11 +127,11 @@ async fn resolve_columns(
     let insert = table.plan(&settings.inbox.target, columns)?;
 
     let mut is_name_in_key = false;
-    if let Some(name) = &name_column
-        && let Some(column) = insert.key_column(name)
+    if let Some(column) = &name_column
+        && let Some(key_column) = insert.key_column(column)
     {
         // Otherwise every message would be rejected for a name that does not fit.
-        column.check_fits(connection, &settings.name).await?;
+        key_column.check_fits(connection, &settings.name).await?;
         is_name_in_key = true;
     }
 
@@ -146,21 +146,22 @@ async fn limit_lock_timeout(
     settings: &mut Settings,
     connection: &mut PgConnection,
 ) -> Result<(), Error> {
-    let timeout_ms: i32 = sqlx::query_scalar(STATEMENT_TIMEOUT_QUERY)
+    let statement_timeout_ms: i32 = sqlx::query_scalar(STATEMENT_TIMEOUT_QUERY)
         .persistent(false)
         .fetch_one(connection)
         .await?;
 
     let mut limit = settings.timeout;
     // A statement timeout of 0 means that there is none.
-    if timeout_ms > 0 {
-        let statement_timeout = Duration::from_millis(timeout_ms.unsigned_abs().into());
+    if statement_timeout_ms > 0 {
+        let statement_timeout = Duration::from_millis(statement_timeout_ms.unsigned_abs().into());
         limit = limit.min(statement_timeout);
     }
     settings.inbox.lock_timeout = settings.inbox.lock_timeout.min(limit / 2);
     Ok(())
 }
 
+/// Whether the pool may open no further connection. Idle connections count too.
 fn is_pool_full(pool: &PgPool) -> bool {
     pool.size() >= pool.options().get_max_connections()
 }

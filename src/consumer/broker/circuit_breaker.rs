@@ -90,7 +90,8 @@ impl CircuitBreaker {
         }
     }
 
-    /// Records that a handler has committed. A duplicate proves nothing about the handler.
+    /// Closes the circuit and forgets all failures. Call it only if a handler has committed: a
+    /// duplicate proves nothing about the handler.
     pub(super) fn record_success(&mut self, now: Instant) {
         let closed_at = match self.circuit() {
             Circuit::Open => Some(now),

@@ -262,7 +262,8 @@ impl Consumer {
         result
     }
 
-    /// Checks the inbox, and then processes messages until `stopping` is cancelled.
+    /// Checks the inbox, and then processes messages until `stopping` is cancelled, the source
+    /// ends, or an error occurs that retrying cannot fix.
     async fn consume<S, F>(
         &mut self,
         source: &mut S,

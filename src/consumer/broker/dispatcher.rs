@@ -201,7 +201,7 @@ impl<'a, R: Receipt> Dispatcher<'a, R> {
     fn sweep(&mut self) {
         let was_full = self.is_prefetch_full();
         self.queue.drop_revoked();
-        self.report_waiting();
+        self.record_waiting();
 
         if !was_full {
             self.health.resolve(Problem::PrefetchFull);
@@ -217,7 +217,7 @@ impl<'a, R: Receipt> Dispatcher<'a, R> {
         }
     }
 
-    fn report_waiting(&self) {
+    fn record_waiting(&self) {
         let messages = self.queue.len();
         let oldest = self.queue.age_of_oldest();
         let metrics = &self.settings.inbox.metrics;

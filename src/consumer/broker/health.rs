@@ -119,6 +119,8 @@ impl Health {
         self.update(|state| state.waiting = waiting);
     }
 
+    /// Sets the status that applies while no problem has lasted for [`GRACE`]. `Stopped` applies
+    /// regardless of problems.
     pub(super) fn set_phase(&self, phase: Status) {
         self.update(|state| state.phase = phase);
     }

@@ -7,7 +7,8 @@ use sqlx::{PgPool, Row};
 use super::timeouts::{self, ANSWER_TIMEOUT};
 use crate::consumer::{Error, ErrorKind};
 
-/// The shortest time limit after which the server ends a session, in milliseconds. 0 means none.
+/// The shortest time limit after which the server ends a session, in milliseconds. It is null if
+/// there is no limit.
 const SESSION_LIMIT_QUERY: &str = "select min(nullif(setting::int, 0)) from pg_catalog.pg_settings \
     where name in ('idle_in_transaction_session_timeout', 'transaction_timeout')";
 

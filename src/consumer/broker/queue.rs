@@ -114,6 +114,7 @@ impl<R: Receipt> Queue<R> {
         self.arrivals.is_empty()
     }
 
+    /// The size of all payloads, including those that are being processed.
     pub(super) fn bytes(&self) -> usize {
         self.bytes
     }
@@ -194,7 +195,10 @@ impl<R: Receipt> Queue<R> {
     /// bad ones cannot keep the good ones behind them from being tried.
     pub(super) fn take_untried_first(&mut self) -> Option<Vec<Held<R>>> {
         self.wake_due_lanes(Instant::now());
-        let untried = self.ready.iter().position(|lane| self.is_untried(lane));
+        let untried = self
+            .ready
+            .iter()
+            .position(|lane| self.is_first_untried(lane));
         let lane = match untried {
             Some(index) => self.ready.remove(index)?,
             None => self.ready.pop_front()?,
@@ -261,16 +265,17 @@ impl<R: Receipt> Queue<R> {
         let lane = self.ready.front()?;
         let first = self.lanes.get(lane)?.front()?;
         let is_full = self.waiting >= first.max_batch;
-        // Only a failure lowers `max_batch`. Such a message does not wait for a batch to fill.
-        let is_retry = first.max_batch < self.batch_size;
-        if is_full || is_retry {
+        // A message with a lowered `max_batch` has failed or has no inbox row. It does not wait for
+        // a batch to fill.
+        let has_lowered_limit = first.max_batch < self.batch_size;
+        if is_full || has_lowered_limit {
             Some(first.due)
         } else {
             Some(first.due + batch_wait)
         }
     }
 
-    fn is_untried(&self, lane: &Lane) -> bool {
+    fn is_first_untried(&self, lane: &Lane) -> bool {
         let first = self.lanes.get(lane).and_then(VecDeque::front);
         first.is_some_and(|held| held.history.retries == 0)
     }
@@ -298,6 +303,7 @@ impl<R: Receipt> Queue<R> {
                 limit = limit.min(held.max_batch);
                 batch.push(held);
             }
+            // The first message of a ready lane is due, so it was left only because it did not fit.
             if batch.len() == length_before {
                 break;
             }

@@ -50,7 +50,7 @@ impl RetryPolicy {
         let is_hopeless = error.kind == ErrorKind::Rejected
             || history.used_attempts >= self.attempts
             || history.blocked_alone > self.patience;
-        if error.is_final() || (is_hopeless && circuit == Circuit::Closed) {
+        if error.is_final_rejection() || (is_hopeless && circuit == Circuit::Closed) {
             return Decision::DeadLetter;
         }
         match error.retry_after() {
@@ -121,7 +121,7 @@ impl History {
     /// Whether this error, which has been recorded, casts suspicion on the message. A final
     /// rejection is a decision and no suspicion, so it is no sign that every message fails.
     pub(super) fn is_suspected_of(&self, error: &Error) -> bool {
-        if error.is_final() {
+        if error.is_final_rejection() {
             return false;
         }
         let crashes_its_session = error.is_connection_lost && self.disconnects > FREE_DISCONNECTS;

@@ -178,12 +178,13 @@ impl Worker<'_> {
         let messages = inbox_rows(batch)?;
         let mut handlers = Handlers {
             spans,
-            start: Instant::now(),
+            started_at: Instant::now(),
             limit: self.settings.timeout,
             has_claimed: false,
             running: None,
         };
-        let handle = |connection, new| handlers.run(connection, deliveries, new, handler);
+        let handle =
+            |connection, new_indexes| handlers.run(connection, deliveries, new_indexes, handler);
         let transaction = self.settings.inbox.transact(lease, &messages, handle);
 
         // The handlers have their own time limit. This longer one catches a silent database.
@@ -194,7 +195,7 @@ impl Worker<'_> {
                 return Ok(committed.lease);
             }
             Ok(Err(error)) if error.is_connection_lost && handlers.has_claimed => {
-                let duration = handlers.start.elapsed();
+                let duration = handlers.started_at.elapsed();
                 lost_connection::diagnose(&self.settings.pool, error, duration).await
             }
             Ok(Err(mut error)) => {
@@ -273,7 +274,8 @@ impl Worker<'_> {
         }
     }
 
-    /// Lets the messages of a failed batch be tried in smaller ones. That uses up no attempts.
+    /// Lets the messages of a failed batch be tried in smaller ones, which uses up no attempts.
+    /// Also plans the retry of a message that its handler has postponed.
     fn split_batch<R>(&self, batch: &mut [Held<R>], failed: Failed, started_at: Instant) {
         let Failed { error, culprit } = failed;
         tracing::debug!(messages = batch.len(), %error, "a batch has failed and is split");
@@ -379,7 +381,7 @@ impl Worker<'_> {
 /// Calls the handler for each new message of one transaction.
 struct Handlers<'a> {
     spans: &'a [Span],
-    start: Instant,
+    started_at: Instant,
     /// The time that all handlers have together.
     limit: Duration,
     /// Whether the insert into the inbox has succeeded.
@@ -389,28 +391,28 @@ struct Handlers<'a> {
 }
 
 impl Handlers<'_> {
-    /// Runs the handler for each new message, and returns their number. `new` has their indexes in
+    /// Runs the handler for each new message, and returns their number. `new_indexes` is in
     /// ascending order.
     async fn run<F>(
         &mut self,
         connection: SharedConnection,
         deliveries: Vec<Delivery>,
-        new: Vec<usize>,
+        new_indexes: Vec<usize>,
         handler: impl FnOnce(HandlerTransaction, Delivery) -> F + Clone,
     ) -> Result<usize, Error>
     where
         F: Future<Output = Result<(), BoxError>>,
     {
         self.has_claimed = true;
-        span::record_duplicates(self.spans, &new);
+        span::record_duplicates(self.spans, &new_indexes);
 
         for (index, delivery) in deliveries.into_iter().enumerate() {
-            if new.binary_search(&index).is_err() {
+            if new_indexes.binary_search(&index).is_err() {
                 continue;
             }
             self.running = Some(index);
             let handler = handler.clone();
-            let time_left = self.limit.saturating_sub(self.start.elapsed());
+            let time_left = self.limit.saturating_sub(self.started_at.elapsed());
             connection
                 .clone()
                 .run_handler(move |transaction| {
@@ -423,7 +425,7 @@ impl Handlers<'_> {
         }
 
         self.running = None;
-        Ok(new.len())
+        Ok(new_indexes.len())
     }
 }
 
@@ -442,7 +444,8 @@ fn inbox_rows<R>(batch: &[Held<R>]) -> Result<Vec<Message>, Error> {
     batch.iter().map(|held| held.message.clone()).collect()
 }
 
-/// The messages as their handlers get them. A message without an id is never part of a batch.
+/// The messages as their handlers get them, with the same indexes as in the batch. None is left
+/// out, because a message without an id has no inbox row and never reaches [`Worker::process`].
 fn deliveries_of<R>(batch: &[Held<R>]) -> Vec<Delivery> {
     batch
         .iter()

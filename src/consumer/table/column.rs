@@ -44,13 +44,14 @@ impl Column {
         !self.keys.is_empty()
     }
 
-    /// Whether `returning` yields exactly the text that was sent. Batch inserts need that for keys.
+    /// Whether the role may read the column with `returning`, and gets exactly the text that was
+    /// sent. Batch inserts need that for keys.
     pub(super) fn is_returned_as_sent(&self) -> bool {
-        let has_one_form = matches!(
+        let has_one_text_form = matches!(
             self.type_name.as_str(),
             "uuid" | "text" | "character varying" | "smallint" | "integer" | "bigint"
         );
-        self.may_select && (has_one_form || self.is_enum)
+        self.may_select && (has_one_text_form || self.is_enum)
     }
 
     /// Fails if the column cannot store a value from the settings, such as the consumer's name. A

@@ -52,7 +52,7 @@ impl Table {
     }
 
     /// Whether the table has a column of this name that is part of a unique key.
-    pub(super) fn has_in_key(&self, name: &str) -> bool {
+    pub(super) fn has_key_column(&self, name: &str) -> bool {
         self.columns.get(name).is_some_and(Column::is_in_key)
     }
 

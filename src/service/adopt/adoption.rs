@@ -250,6 +250,7 @@ impl Adoption {
         );
 
         let mut hint = String::from("Look for errors in the consumers' logs. Then ");
+        // A UUIDv7 inbox has no undo.
         if inbox.is_guarded() {
             hint += &format!("go back at once with {}, or ", self.undo_command());
         }
@@ -346,7 +347,7 @@ impl Adoption {
             return Ok(AdoptionPlan::without_steps(report, &source));
         };
 
-        let settings = self.settings_for(table, &source);
+        let settings = self.new_inbox_settings(table, &source);
         let mut inbox = self.describe_new_inbox(table, &source, key, &settings);
         if let Some(refusal) = check_ids(session, &inbox).await? {
             report.add([refusal]);
@@ -420,9 +421,8 @@ impl Adoption {
         report.notes.extend(standby::note(server));
     }
 
-    /// Returns the key of a table that already has the shape of an inbox. `--key` may choose
-    /// another of its unique keys, but only if it is a UUIDv7 table that inboxd does not manage
-    /// yet.
+    /// Returns the key of a table that already has the shape of an inbox. Fails if `--key` differs
+    /// from `found`, unless it names another unique key of a UUIDv7 table that is not managed yet.
     fn key_of_partitioned(&self, table: &Parent, found: Key) -> Result<Key> {
         if self.key.is_empty() {
             return Ok(found);
@@ -492,7 +492,7 @@ impl Adoption {
 
     /// Returns the settings of the new inbox. An interrupted adoption keeps the partition schema
     /// with which it has begun.
-    fn settings_for(&self, table: &Parent, source: &Source) -> Settings {
+    fn new_inbox_settings(&self, table: &Parent, source: &Source) -> Settings {
         let mut settings = self.settings.clone();
         if let Some(function) = source.day_function(table) {
             settings.partition_schema = Some(function.schema);
@@ -603,7 +603,8 @@ impl Adoption {
         };
         let mut stored = StoredPolicy::new(Uuid::new_v4(), self.name.clone(), policy);
         stored.other_keys = key.count_other_keys(&table);
-        if !table.is_guarded() {
+        let is_partitioned_by_id = !table.is_guarded();
+        if is_partitioned_by_id {
             // Treat past days without a partition as removed, so that no run creates them again.
             // An empty day would accept the duplicates of its old messages.
             stored.removed_until = end_of_last_gap(&table).min(Bound::At(today.start()));
@@ -652,13 +653,13 @@ fn management_step(inbox: &Inbox) -> AdoptionStep {
 }
 
 /// Returns the start of the newest unbroken series of partitions, which is where the last gap ends.
-/// `Bound::Min` if there is no gap, or no partition.
+/// The time before the oldest partition counts as a gap. `Bound::Min` if there is no partition.
 fn end_of_last_gap(table: &Parent) -> Bound {
     let ranges: Vec<Range> = table.attached().filter_map(Relation::range).collect();
     ranges
         .iter()
-        // A gap ends where a partition starts and no other partition ends.
         .map(|range| range.from)
+        // A gap ends where a partition starts and no other partition ends.
         .filter(|start| ranges.iter().all(|other| other.to != *start))
         .max()
         .unwrap_or(Bound::Min)
@@ -691,10 +692,10 @@ async fn plan_schema(session: &mut Session, inbox: &Inbox) -> Result<Vec<Adoptio
 
 /// Returns advice if the server is so busy that it would vacuum the days against wraparound.
 async fn wraparound_notes(session: &mut Session, inbox: &Inbox) -> Vec<String> {
-    let Some(server) = catalog::recent_wraparound(session).await else {
+    let Some(wraparound) = catalog::recent_wraparound(session).await else {
         return Vec::new();
     };
-    server
+    wraparound
         .advise([(inbox.name(), inbox.policy())].into_iter())
         .into_iter()
         .map(|advice| advice.text)

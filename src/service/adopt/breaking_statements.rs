@@ -195,6 +195,8 @@ impl Search<'_> {
         schema: &Identifier,
     ) -> Result<Vec<Calls>> {
         // `offset 0` keeps the subquery apart, so that its cheap filter runs before `kinds`.
+        // The filter skips `create` and `explain`, which can contain a statement without running
+        // it, and the statements that name inboxd's own schema or settings.
         let query = sql!(
             r"select coalesce(json_agg(result), '[]') from (
                 select pg_get_userbyid(userid) as role, kind, sum(calls) as count
@@ -237,6 +239,7 @@ impl<'a> Visibility<'a> {
             return Ok(Self::NotInstalled);
         };
 
+        // The view shows no `queryid` for the statements that the connected role may not read.
         let query = sql!(
             "select exists (select from {schema}.pg_stat_statements where queryid is null
                and dbid = (select oid from pg_database where datname = current_database()))",

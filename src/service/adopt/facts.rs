@@ -141,11 +141,11 @@ impl Membership {
     /// filter. It does nothing if the table is a member already.
     pub(super) fn add_table_sql(&self, table: &QualifiedName) -> Sql {
         sql!(
-            "do $body$ begin alter publication {name} add table {table}{rest};
+            "do $body$ begin alter publication {name} add table {table}{columns_and_filter};
 exception when duplicate_object then end $body$",
             name = self.publication,
             table,
-            rest = Sql::from_catalog(&self.columns_and_filter),
+            columns_and_filter = Sql::from_catalog(&self.columns_and_filter),
         )
     }
 }

@@ -17,20 +17,22 @@ pub(super) struct Volume {
 }
 
 impl Volume {
-    pub(super) fn retained(self) -> i64 {
+    pub(super) fn retained_messages(self) -> i64 {
         self.per_day.saturating_mul(self.retention_days)
     }
 
     /// The memory that inserts into an inbox use: today's index and the filter.
     pub(super) fn inbox_bytes(self) -> i64 {
         let index = self.per_day.saturating_mul(self.index_bytes_per_message());
-        let filter = self.retained().saturating_mul(FILTER_BYTES_PER_MESSAGE);
+        let filter = self
+            .retained_messages()
+            .saturating_mul(FILTER_BYTES_PER_MESSAGE);
         index.saturating_add(filter)
     }
 
     /// The memory that inserts into an ordinary table use: the index of all its rows.
     pub(super) fn ordinary_index_bytes(self) -> i64 {
-        self.retained()
+        self.retained_messages()
             .saturating_mul(self.index_bytes_per_message())
     }
 

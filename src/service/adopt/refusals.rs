@@ -94,7 +94,7 @@ fn check_create_privilege(table: &Parent) -> Option<Finding> {
     ))
 }
 
-/// The table's triggers and rules that the verdict would report once it is an inbox.
+/// Refuses the triggers and rules that would be defects once the table is an inbox.
 pub(super) fn check_future_defects(table: &Parent, partition_by: PartitionBy) -> Vec<Finding> {
     let mut inbox = table.clone();
     // Model the future inbox: a new parent without partitions, and without the watch's trigger,
@@ -168,8 +168,8 @@ fn check_published_via_root(membership: &Membership) -> Option<Finding> {
     ))
 }
 
-/// Asks for the right to alter a publication. It refers to the table and not to its name, so the
-/// new table must be added to it.
+/// Requires that the connected role may alter a publication. A publication follows the table and
+/// not its name, so the new table must be added to it.
 pub(super) fn check_may_alter_publication(
     table: &Parent,
     membership: &Membership,

@@ -10,7 +10,8 @@ use crate::service::{
 /// The number of ids that are checked. That is all of them in a table that an adoption partitions.
 const SAMPLE_ROWS: i64 = 100_000;
 
-/// Asks for a retention if the table has rows, so that no default deletes them.
+/// Asks for a retention if the table has rows, so that no default deletes them. Call it only if the
+/// operator has given none.
 pub(super) async fn check_retention(
     session: &mut Session,
     table: &Parent,

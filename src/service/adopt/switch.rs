@@ -226,7 +226,7 @@ impl Switch<'_> {
         locked
     }
 
-    /// Makes the old table the partition for all days up to its own.
+    /// Makes the old table the partition for all days up to its own, and marks it as inboxd's.
     fn attach_old_table_sql(&self, old: &QualifiedName) -> Vec<Sql> {
         let target = Target {
             partition: old.clone(),
@@ -242,7 +242,7 @@ impl Switch<'_> {
     }
 
     /// The inbox's replica identity. Logical replication sees a move as a delete, which needs one.
-    fn replica_identity(&self) -> ReplicaIdentity {
+    fn identity_of_inbox(&self) -> ReplicaIdentity {
         self.inbox.parent.needed_identity()
     }
 
@@ -251,8 +251,8 @@ impl Switch<'_> {
     fn set_identity_of_leaves_sql(&self) -> Vec<Sql> {
         // The inbox needs `full` everywhere if even a day with an index on the key would get it.
         let has_index = true;
-        let all_need_full = self.replica_identity() == ReplicaIdentity::Full
-            && self.inbox.parent.identity_of_day(has_index) == ReplicaIdentity::Full;
+        let all_need_full = self.identity_of_inbox() == ReplicaIdentity::Full
+            && self.inbox.parent.needed_identity_of_day(has_index) == ReplicaIdentity::Full;
 
         self.source
             .leaves
@@ -269,7 +269,7 @@ impl Switch<'_> {
         let mut replace = vec![
             rename_table_sql(table, &in_transit),
             self.create_parent_sql(&in_transit),
-            alter::replica_identity_sql(table, self.replica_identity()),
+            alter::replica_identity_sql(table, self.identity_of_inbox()),
             grants::revoke_all_on_relations_sql(&[table]),
             move_sequences_sql(&in_transit, table),
             rename_table_sql(&in_transit, old),

@@ -36,8 +36,8 @@ pub(super) fn check_structure(inbox: &Inbox, source: &Source) -> Vec<Finding> {
 fn check_keys(inbox: &Inbox, source: &Source) -> Vec<Finding> {
     let mut found = Vec::new();
     for index in candidate_keys(source) {
-        let is_the_key = inbox.key.is_within(&index.columns);
-        if !is_the_key && !is_surrogate(&index, inbox) {
+        let contains_key = inbox.key.is_within(&index.columns);
+        if !contains_key && !is_surrogate(&index, inbox) {
             found.push(Finding::warning(
                 format!(
                     "the unique key {} will hold within a day only",
@@ -45,7 +45,7 @@ fn check_keys(inbox: &Inbox, source: &Source) -> Vec<Finding> {
                 ),
                 "Make sure that nothing relies on it to refuse a value of an earlier day",
             ));
-        } else if is_the_key && is_filled_by_database(&index, &inbox.parent) {
+        } else if contains_key && is_filled_by_database(&index, &inbox.parent) {
             found.push(Finding::warning(
                 "the key has a default, so only inserts that give its value are deduplicated",
                 "Make sure that consumers insert the id of the message",
@@ -68,10 +68,10 @@ fn check_own_partitions(inbox: &Inbox, source: &Source) -> Vec<Finding> {
         found.push(Finding::warning(cause, remedy));
     }
 
-    for time in &source.time_columns {
-        if !inbox.key.names().contains(time) {
+    for column in &source.time_columns {
+        if !inbox.key.names().contains(column) {
             found.push(Finding::warning(
-                format!("{time} is not part of the key"),
+                format!("{column} is not part of the key"),
                 "Make sure that a row which differs only in it is a duplicate",
             ));
         }
@@ -79,13 +79,14 @@ fn check_own_partitions(inbox: &Inbox, source: &Source) -> Vec<Finding> {
     found
 }
 
-/// Whether each row gets a new value for this index, from the database or from an ORM.
+/// Whether each row gets a new value for this index, from the database or from an ORM. The catalog
+/// does not show the latter, so it is assumed for an index on a column `id` alone.
 fn is_surrogate(index: &Index, inbox: &Inbox) -> bool {
     let is_row_id = matches!(index.columns.as_slice(), [only] if only.0.eq_ignore_ascii_case("id"));
     is_row_id || is_filled_by_database(index, &inbox.parent)
 }
 
-/// The warning that the verdict would give about the lock table, once the inbox has all its days.
+/// Warns if the server's lock table will be too small once the inbox has all its days.
 pub(super) fn check_lock_table(
     inbox: &Inbox,
     source: &Source,
@@ -119,8 +120,8 @@ pub(super) fn check_usage(inbox: &Inbox, source: &Source) -> Vec<Finding> {
 
 /// Warns of a table whose rows are updated so often that they are probably not messages.
 fn check_updates(source: &Source) -> Option<Finding> {
-    let usual_updates = MIN_UPDATES.max(source.inserted_rows * MANY_UPDATES_PER_ROW);
-    if source.updated_rows <= usual_updates {
+    let max_usual_updates = MIN_UPDATES.max(source.inserted_rows * MANY_UPDATES_PER_ROW);
+    if source.updated_rows <= max_usual_updates {
         return None;
     }
     Some(Finding::warning(

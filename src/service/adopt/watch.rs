@@ -1,5 +1,5 @@
-//! The watch: a statement trigger that shows how consumers use a table, whatever the rights of our
-//! role are. It runs before an adoption, to find statements that would break, and after it, to
+//! The watch: a statement trigger that shows how consumers use a table, whatever privileges our
+//! role has. It runs before an adoption, to find statements that would break, and after it, to
 //! confirm that inserts go on.
 //!
 //! A watch that was left behind is harmless. Its trigger has a deadline, and the next command that
@@ -141,7 +141,7 @@ impl Watch<'_> {
     ) -> Result<Traffic> {
         let start = Instant::now();
         let mut end = length;
-        let mut next_note = PROGRESS_INTERVAL;
+        let mut next_progress = PROGRESS_INTERVAL;
         let mut traffic = Traffic::default();
         while traffic.elapsed < end {
             sleep(POLL_INTERVAL).await;
@@ -159,9 +159,9 @@ impl Watch<'_> {
             if !traffic.breaking.is_empty() && !search.is_overridden {
                 end = end.min(traffic.elapsed + TIME_AFTER_FINDING);
             }
-            if traffic.elapsed >= next_note && traffic.elapsed < end {
+            if traffic.elapsed >= next_progress && traffic.elapsed < end {
                 progress(&format!("  {}", traffic.summary()));
-                next_note = traffic.elapsed + PROGRESS_INTERVAL;
+                next_progress = traffic.elapsed + PROGRESS_INTERVAL;
             }
         }
         Ok(traffic)
@@ -261,8 +261,8 @@ when (clock_timestamp() < {deadline}) execute function {function}()",
         self.table.name.sibling(NAME)
     }
 
-    fn sequence_name(&self, name: &str) -> QualifiedName {
-        self.table.name.sibling(format!("{NAME}_{name}"))
+    fn sequence_name(&self, suffix: &str) -> QualifiedName {
+        self.table.name.sibling(format!("{NAME}_{suffix}"))
     }
 
     /// The names of all the watch's sequences: one for each breaking kind, and the two counters.
@@ -276,8 +276,9 @@ when (clock_timestamp() < {deadline}) execute function {function}()",
         sequences
     }
 
-    fn last_value_sql(&self, name: &str) -> Sql {
-        let sequence = self.sequence_name(name).quoted();
+    /// An expression for the value of one of the watch's sequences. It is null until the first use.
+    fn last_value_sql(&self, suffix: &str) -> Sql {
+        let sequence = self.sequence_name(suffix).quoted();
         sql!("pg_sequence_last_value({sequence})", sequence)
     }
 }

@@ -41,6 +41,7 @@ struct Usage {
 
 impl Usage {
     fn volume(&self, key: &[Identifier], retention_days: i64) -> Volume {
+        // A column without statistics counts as a UUID.
         let width = |column| self.column_bytes.get(column).copied().unwrap_or(UUID_BYTES);
         Volume {
             // Without the statistics of a time column, assume that the table holds one retention.
@@ -98,11 +99,11 @@ fn recommend(usage: &Usage, volume: Volume, partition_by: PartitionBy) -> Worth 
         "The table has about {}. That is {} a day, or {} in {}.",
         format::count(round_number(usage.rows), "row"),
         round_number(volume.per_day),
-        round_number(volume.retained()),
+        round_number(volume.retained_messages()),
         format::count(volume.retention_days, "day"),
     );
 
-    if volume.per_day >= MANY_ROWS_PER_DAY || volume.retained() >= MANY_ROWS {
+    if volume.per_day >= MANY_ROWS_PER_DAY || volume.retained_messages() >= MANY_ROWS {
         let mut worth = match partition_by {
             PartitionBy::InboxDay => weigh_memory(volume, usage.shared_buffers_bytes),
             // There is no filter, and ascending ids use only the newest pages of the index.
@@ -216,7 +217,7 @@ mod tests {
         ] {
             let usage = Usage {
                 shared_buffers_bytes: gigabytes * GIGABYTE,
-                ..usage_of(volume.retained(), Some(volume.per_day))
+                ..usage_of(volume.retained_messages(), Some(volume.per_day))
             };
             let worth = recommend(&usage, volume, partition_by);
             let reasons = worth.reasons.join(" ");

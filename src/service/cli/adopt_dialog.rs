@@ -60,7 +60,7 @@ pub(super) async fn ask_and_adopt(context: &Context, options: &Adopt) -> Result<
     let mut session = context.database.connect().await?;
     // The adoption keeps its own session busy, so a second one reads the progress.
     let progress_session = context.database.connect().await?;
-    let progress = tokio::spawn(show_progress(progress_session));
+    let progress = tokio::spawn(poll_step_progress(progress_session));
     let result = adoption.apply(&mut session, print_progress).await;
     progress.abort();
     result?;
@@ -191,7 +191,7 @@ fn readiness_text(adoption: &Adoption, plan: &AdoptionPlan) -> String {
         return format!("{name} is already an inbox. Its key is {key}.");
     }
 
-    let mut answer = match plan.report.readiness {
+    let mut text = match plan.report.readiness {
         Readiness::Ready => format!("{name} is ready to be adopted."),
         Readiness::ReadyAfterChanges => {
             format!("{name} is ready to be adopted after these changes.")
@@ -199,12 +199,12 @@ fn readiness_text(adoption: &Adoption, plan: &AdoptionPlan) -> String {
         Readiness::Refused => format!("{name} is refused: it cannot be adopted."),
     };
     if !plan.key.is_empty() {
-        answer += &format!(
+        text += &format!(
             " Its key is {key}, and its size {}.",
             format::bytes(plan.bytes)
         );
     }
-    answer
+    text
 }
 
 /// The text of the dry run: the summary, what it cannot know, the notes and the steps.
@@ -298,7 +298,7 @@ async fn confirm(question: String) -> Result<()> {
 }
 
 /// Prints the progress of a long step every few seconds. The watch prints its own progress.
-async fn show_progress(mut session: Session) {
+async fn poll_step_progress(mut session: Session) {
     loop {
         tokio::time::sleep(PROGRESS_INTERVAL).await;
         // An error only costs a line of progress, and must not stop the adoption.

@@ -362,16 +362,18 @@ impl Command {
         }
     }
 
-    /// Whether the command may change objects in the database, and not only read them.
-    pub(super) fn changes_objects(&self) -> bool {
+    /// Whether a watch that an interrupted adoption has left behind is removed after the command.
+    pub(super) fn removes_abandoned_watch(&self) -> bool {
         match self {
             Self::Init { dry_run, .. } | Self::Adopt(Adopt { dry_run, .. }) => !dry_run,
             Self::Run(_) | Self::Repair(_) | Self::Unmanage(_) => true,
-            // The other commands do not change tables. `serve` does so only in its runs.
+            // The other commands do not change tables. `serve` removes a watch when it starts.
             _ => false,
         }
     }
 
+    /// Whether a command that ends by itself works on several databases without `--database`.
+    /// `serve` does so too, but on a path that does not call this.
     pub(super) fn covers_all_databases(&self) -> bool {
         matches!(
             self,

@@ -102,8 +102,8 @@ async fn execute_on_database(
     context.audit = Audit::new(user_name(), arguments.reason.clone());
 
     let work = inbox_commands::execute(arguments, &context);
-    let watches_stop = matches!(command, Command::Init { .. } | Command::Run(_));
-    let result = if watches_stop {
+    let handles_stop_itself = matches!(command, Command::Init { .. } | Command::Run(_));
+    let result = if handles_stop_itself {
         // These commands finish their current SQL statement first.
         Some(work.await)
     } else {
@@ -113,7 +113,7 @@ async fn execute_on_database(
 
     // Skip the cleanup if the database does not answer, because it would wait a second time.
     let has_lost_database = matches!(&result, Some(Err(error)) if is_unreachable(error));
-    if command.changes_objects() && !has_lost_database {
+    if command.removes_abandoned_watch() && !has_lost_database {
         adopt::remove_abandoned_watch(&context.database).await;
     }
     result

@@ -218,7 +218,8 @@ fn path_variable(name: &str) -> Option<PathBuf> {
     path.is_absolute().then_some(path)
 }
 
-/// Chooses the server's folder. A separate `account` cannot read `/root`, so it uses `/var/lib`.
+/// Chooses the server's folder, in `XDG_DATA_HOME` or else `~/.local/share`. With a separate
+/// `account`, which cannot read `/root`, the default is `/var/lib`.
 fn choose_folder(account: Option<Account>) -> Result<PathBuf> {
     let data = match path_variable("XDG_DATA_HOME") {
         Some(folder) => folder,
@@ -246,14 +247,17 @@ fn refuse_symlinks(folder: &Path) -> Result<()> {
 /// Creates a folder that only its owner can enter. The owner is `account`, if there is one.
 fn create_private_folder(folder: &Path, account: Option<Account>) -> io::Result<()> {
     fs::create_dir_all(folder)?;
-    fs::set_permissions(folder, fs::Permissions::from_mode(0o700))?;
-    if let Some(Account { user, group }) = account {
-        let opened = open_no_follow(File::options().read(true), folder)?;
-        fchown(opened, Some(user), Some(group))?;
-    }
-    Ok(())
+    let private = fs::Permissions::from_mode(0o700);
+    let Some(Account { user, group }) = account else {
+        return fs::set_permissions(folder, private);
+    };
+    // This is root, which must not follow a link that was created after `refuse_symlinks`.
+    let opened = open_no_follow(File::options().read(true), folder)?;
+    opened.set_permissions(private)?;
+    fchown(opened, Some(user), Some(group))
 }
 
+/// The context of an error while the folder or its lock file is created.
 fn creation_context(folder: &Path) -> String {
     format!("create the folder {}", folder.display())
 }

@@ -48,6 +48,7 @@ pub(super) fn of_repair(run: &RunRecord, snapshot: &Snapshot) -> u8 {
     }
 }
 
+/// The steps that have an error. That includes a removal that `keep_while` has prevented.
 fn failed_steps(run: &RunRecord) -> impl Iterator<Item = &Step> {
     run.steps
         .iter()
@@ -55,7 +56,7 @@ fn failed_steps(run: &RunRecord) -> impl Iterator<Item = &Step> {
         .map(|record| &record.step)
 }
 
-/// Whether the partitions of an inbox run out before the end of tomorrow.
+/// Whether the partitions of any inbox run out before the end of tomorrow.
 fn lacks_tomorrow(snapshot: &Snapshot) -> bool {
     // A database that was never read has no inboxes.
     let Some(now) = snapshot.observed_at else {

@@ -13,7 +13,7 @@ use crate::service::{
     server::{self, InitMode},
 };
 
-/// Starts the server, creates an inbox in it, prints how to try it, and starts the service.
+/// Starts PostgreSQL, runs the service on it until `stop` is cancelled, and stops PostgreSQL.
 pub(super) async fn serve(
     config: &Config,
     options: &Serve,

@@ -179,8 +179,8 @@ async fn repair_and_run(context: &Context, arguments: &Arguments) -> Result<Outp
 }
 
 async fn pause(context: &Context, length: Duration) -> Result<Output> {
-    // A length that overflows ends the pause at once, which is then refused.
     let length = TimeDelta::from_std(length).unwrap_or(TimeDelta::MAX);
+    // If the sum overflows, the end is `now`, which is refused because it is not in the future.
     let end_from_now = |now: DateTime<Utc>| now.checked_add_signed(length).unwrap_or(now);
     let until = pause::pause(context, end_from_now).await?;
     let text = format!(

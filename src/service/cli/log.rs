@@ -38,8 +38,8 @@ pub(super) fn start(arguments: &Arguments, config: &Config) -> Result<()> {
 fn is_safe_to_log(event: &tracing::Metadata<'_>) -> bool {
     let is_ours = event.target().starts_with("inboxd");
     let is_warning_or_error = *event.level() <= LevelFilter::WARN;
-    let quotes_line = event.fields().field("line").is_some();
-    is_ours || (is_warning_or_error && !quotes_line)
+    let may_quote_pgpass = event.fields().field("line").is_some();
+    is_ours || (is_warning_or_error && !may_quote_pgpass)
 }
 
 /// The filter in `INBOXD_LOG`. Without it, the service logs at info, and other commands at warn.
@@ -71,6 +71,7 @@ pub(super) fn warn_about_unknown_variables(config: &Config) {
     known.extend_from_slice(&config.known_variables);
 
     for name in config.variables.keys() {
+        // A name such as `INBOXD_HTTP__LISTEN` is checked when the configuration is loaded.
         let is_section_setting = name.contains("__");
         let is_set_by_kubernetes = name.contains("_PORT") || name.contains("_SERVICE_");
         if name.starts_with("INBOXD_")

@@ -62,19 +62,19 @@ impl Output {
 /// Puts each database's text under its name, and ends with a list of those that have problems.
 fn text_of_databases(outputs: &[(String, Output)]) -> String {
     let mut text = String::new();
-    let mut failed = Vec::new();
+    let mut with_problems = Vec::new();
     for (name, output) in outputs {
         text += &format!("== {name} ==\n{}\n\n", output.text.trim_end());
         if output.exit_code != exit_code::SUCCESS {
-            failed.push(name);
+            with_problems.push(name);
         }
     }
-    if !failed.is_empty() {
+    if !with_problems.is_empty() {
         text += &format!(
             "Problems in {} of {} databases: {}",
-            failed.len(),
+            with_problems.len(),
             outputs.len(),
-            format::list(&failed)
+            format::list(&with_problems)
         );
     }
     text

@@ -37,8 +37,8 @@ async fn send_until_error(database: &Database, inbox: &QualifiedName) -> Result<
             session
                 .execute(&Script::transaction(Role::Login, vec![insert]))
                 .await?;
-            let pause = fastrand::u64(..MAX_PAUSE_MILLISECONDS);
-            sleep(Duration::from_millis(pause)).await;
+            let pause_milliseconds = fastrand::u64(..MAX_PAUSE_MILLISECONDS);
+            sleep(Duration::from_millis(pause_milliseconds)).await;
         }
     }
 }

@@ -86,21 +86,22 @@ pub(super) fn run(run: &RunRecord, snapshot: &Snapshot) -> String {
     steps + &health_after_run(snapshot)
 }
 
-/// Like [`run`], but lists only the steps that have failed.
+/// Like [`run`], but lists only the steps that have failed, or whose day `keep_while` has kept.
 pub(super) fn run_in_brief(run: &RunRecord, snapshot: &Snapshot) -> String {
-    let failed = run.steps.iter().filter(|record| record.error().is_some());
-    let steps: String = failed.map(step_line).collect();
+    let with_error = run.steps.iter().filter(|record| record.error().is_some());
+    let steps: String = with_error.map(step_line).collect();
     steps + &health_after_run(snapshot)
 }
 
 fn health_after_run(snapshot: &Snapshot) -> String {
+    // The default is never shown, because a database that was never read has no inboxes.
     let now = snapshot.observed_at.unwrap_or_default();
-    let inboxes: String = snapshot
+    let summaries: String = snapshot
         .inboxes
         .iter()
         .map(|view| inbox_summary(view, now))
         .collect();
-    health_report(snapshot, &inboxes)
+    health_report(snapshot, &summaries)
 }
 
 /// Formats the confirmation of `inboxd hold`.
@@ -254,10 +255,10 @@ fn indented(text: &str, indent: &str) -> String {
         .collect()
 }
 
-/// Formats a health report: the problems, then `inboxes`, then advice and other notes.
-fn health_report(snapshot: &Snapshot, inboxes: &str) -> String {
+/// Formats a health report: the problems, then `inboxes_text`, then advice and other notes.
+fn health_report(snapshot: &Snapshot, inboxes_text: &str) -> String {
     let mut text: String = snapshot.problems.iter().map(problem_paragraph).collect();
-    text += inboxes;
+    text += inboxes_text;
     for advice in &snapshot.advice {
         text += &format!("Advice: {}\n", advice.text);
     }

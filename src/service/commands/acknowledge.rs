@@ -108,7 +108,8 @@ pub(crate) async fn doubled_messages(context: &Context) -> Result<QualifiedName>
         statements.push(doubled::acknowledge_sql(&inbox));
         statements.push(context.event_sql(Some(name), format!("acknowledge {messages} of {name}")));
     }
-    if last_run.is_some_and(|run| run.error_of_count(&inbox).is_some()) {
+    let has_count_failed = last_run.is_some_and(|run| run.error_of_count(&inbox).is_some());
+    if has_count_failed {
         let text = format!("acknowledge that the doubled messages of {name} were not counted");
         statements.push(doubled::cancel_count_sql(&inbox));
         statements.push(context.event_sql(Some(name), text));

@@ -8,16 +8,16 @@ use crate::service::{
 
 const LISTED_RUNS: u32 = 50;
 
-/// Returns up to `limit` events with ids below `before`. Database-wide events are always included.
+/// Returns up to `limit` events with ids below `before_id`, including database-wide events.
 pub(crate) async fn events(
     context: &Context,
-    before: Option<i64>,
+    before_id: Option<i64>,
     limit: u32,
 ) -> Result<Vec<Event>> {
     let mut session = context.database.connect().await?;
     let mut store = Store::open(&mut session).await?;
     store
-        .events(context.scope.only.as_ref(), before, limit)
+        .events(context.scope.only.as_ref(), before_id, limit)
         .await
 }
 
@@ -26,7 +26,7 @@ pub(crate) async fn runs(context: &Context) -> Result<Vec<RunRecord>> {
     let mut session = context.database.connect().await?;
     Store::open(&mut session)
         .await?
-        .latest_runs(LISTED_RUNS)
+        .latest_runs_with_work(LISTED_RUNS)
         .await
 }
 

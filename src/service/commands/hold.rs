@@ -27,7 +27,7 @@ pub(crate) async fn hold(context: &Context, day: Day) -> Result<Hold> {
 
     let mut statements = Vec::new();
     let mut adopted_table = None;
-    for (partition, mut marker) in markers_of(&inbox, day) {
+    for (partition, mut marker) in marked_partitions(&inbox, day) {
         // Only an adopted table has no lower bound.
         let is_adopted = partition.range.from == Bound::Min;
         if is_adopted {
@@ -58,7 +58,7 @@ pub(crate) async fn release(context: &Context, day: Day) -> Result<QualifiedName
     let name = inbox.name();
 
     let mut statements = Vec::new();
-    for (partition, mut marker) in markers_of(&inbox, day) {
+    for (partition, mut marker) in marked_partitions(&inbox, day) {
         if marker.holds.remove(&day).is_some() {
             statements.extend(change_holds_sql(&inbox, partition, &marker));
         }
@@ -86,7 +86,10 @@ fn require_plausible_day(adopted: &Partition, day: Day) -> Result<()> {
 
 /// Returns each partition that can contain rows of the day, with its marker. It omits the
 /// partitions without a marker, because inboxd never removes them.
-fn markers_of(inbox: &Inbox, day: Day) -> impl Iterator<Item = (&Partition, PartitionMarker)> {
+fn marked_partitions(
+    inbox: &Inbox,
+    day: Day,
+) -> impl Iterator<Item = (&Partition, PartitionMarker)> {
     inbox
         .partitions
         .iter()

@@ -76,7 +76,8 @@ async fn apply_setup(session: &mut Session, context: &Context, setup: &Setup) ->
     Ok(())
 }
 
-/// Plans the setup of existing and configured inboxes, or of `public.inbox` if there are none.
+/// Plans the setup of existing and configured inboxes, or of `public.inbox` if there are none. It
+/// skips an existing inbox if this session cannot `set role` to its owner.
 pub(crate) async fn plan(session: &mut Session, context: &Context) -> Result<Vec<Setup>> {
     let today = catalog::today(session).await?;
     let own_inboxes = control_schema::own_inboxes(session).await?;
@@ -108,8 +109,9 @@ pub(crate) async fn plan(session: &mut Session, context: &Context) -> Result<Vec
     Ok(setups)
 }
 
-/// Whether `public.inbox` still exists after `inboxd unmanage` or an undo. An operator has decided
-/// that, so the `init` of the next deployment must not fail because of this table.
+/// Whether both `public.inbox` and the schema `inboxd` exist. In a database without inboxes, this
+/// is the state after `inboxd unmanage` or an undo. An operator has decided that, so the `init` of
+/// the next deployment must not fail because of this table.
 async fn is_default_handed_back(session: &mut Session) -> Result<bool> {
     if !has_control_schema(session).await? {
         return Ok(false);
@@ -264,7 +266,8 @@ async fn describe_new_inbox(
     Ok(inbox)
 }
 
-/// Returns the stored copy of the policy of a dropped inbox with this name, if there is one.
+/// Returns the stored copy of the policy of a dropped inbox with this name, if there is one. The
+/// result has no consumer roles.
 async fn policy_of_dropped(
     session: &mut Session,
     name: &QualifiedName,
@@ -276,7 +279,7 @@ async fn policy_of_dropped(
     let is_dropped = |copy: &StoredPolicy| {
         copy.table == *name && existing.iter().all(|inbox| inbox.stored.id != copy.id)
     };
-    let mut dropped = store.inboxes().await?.into_iter().find(is_dropped);
+    let mut dropped = store.stored_policies().await?.into_iter().find(is_dropped);
     if let Some(copy) = &mut dropped {
         // Do not grant privileges to roles from the copy, because other roles can edit it.
         copy.policy.consumer_roles.clear();

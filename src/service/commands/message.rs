@@ -61,22 +61,22 @@ async fn search_inboxes(
     let inbox_count = inboxes.len();
 
     let mut found = Vec::new();
-    let mut other_keys = Vec::new();
+    let mut mismatches = Vec::new();
     for inbox in inboxes {
         match search_inbox(session, &inbox, key).await? {
             Search::Found(message) => found.push((inbox, message)),
             Search::NotFound => {}
-            Search::OtherKey => {
-                other_keys.push(format!("the key of {} is {}", inbox.name(), inbox.key));
+            Search::KeyMismatch => {
+                mismatches.push(format!("the key of {} is {}", inbox.name(), inbox.key));
             }
         }
     }
 
-    let fits_no_key = inbox_count > 0 && other_keys.len() == inbox_count;
+    let fits_no_key = inbox_count > 0 && mismatches.len() == inbox_count;
     if fits_no_key {
         return Err(Error::invalid(format!(
             "{}: give one value of the right type for each column",
-            format::list(&other_keys)
+            format::list(&mismatches)
         )));
     }
     if found.is_empty() {
@@ -89,18 +89,18 @@ enum Search {
     Found(Message),
     NotFound,
     /// The number or the types of the values do not fit the inbox's key.
-    OtherKey,
+    KeyMismatch,
 }
 
 async fn search_inbox(session: &mut Session, inbox: &Inbox, key: &[String]) -> Result<Search> {
     if inbox.key.columns.len() != key.len() {
-        return Ok(Search::OtherKey);
+        return Ok(Search::KeyMismatch);
     }
     match messages::find(session, inbox, key).await {
         Ok(Some(message)) => Ok(Search::Found(message)),
         Ok(None) => Ok(Search::NotFound),
         // The server could not convert a value to the type of its key column.
-        Err(error) if error.kind == ErrorKind::InvalidData => Ok(Search::OtherKey),
+        Err(error) if error.kind == ErrorKind::InvalidData => Ok(Search::KeyMismatch),
         Err(error) => Err(error),
     }
 }

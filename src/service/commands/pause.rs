@@ -54,6 +54,8 @@ pub(crate) async fn resume(context: &Context) -> Result<bool> {
 
 /// Fails if a pause would outlast the partitions of a UUIDv7 inbox, or has an invalid length.
 fn require_valid_end(until: DateTime<Utc>, inboxes: &[Inbox], now: DateTime<Utc>) -> Result<()> {
+    // An inbox that is partitioned by `inbox_day` does not limit the pause, because its inserts go
+    // on into the last open day.
     let runway_end = inboxes
         .iter()
         .filter(|inbox| inbox.partition_by == PartitionBy::MessageId)

@@ -29,7 +29,7 @@ pub(crate) struct InboxPolicy {
 }
 
 impl InboxPolicy {
-    /// Compares the new `policy` with the old one, which `inbox` still has, and with the settings.
+    /// Describes `policy`, which is the policy after the command. `inbox` still has the old one.
     fn new(context: &Context, inbox: &Inbox, policy: Policy, change: Option<String>) -> Self {
         let configured = context.scope.settings_for(inbox.name());
         Self {

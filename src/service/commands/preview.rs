@@ -80,10 +80,10 @@ async fn kept_partitions(
 ) -> Result<Vec<QualifiedName>> {
     let mut kept = Vec::new();
     for inbox in &observation.inboxes {
-        for day in inbox.attached() {
-            let is_expired = !inbox.policy().retains(day, observation.now);
-            if is_expired && keep_while::keeps(session, inbox, &day.name).await? {
-                kept.push(day.name.clone());
+        for partition in inbox.attached() {
+            let is_expired = !inbox.policy().retains(partition, observation.now);
+            if is_expired && keep_while::keeps(session, inbox, &partition.name).await? {
+                kept.push(partition.name.clone());
             }
         }
     }

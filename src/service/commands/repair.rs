@@ -33,6 +33,7 @@ pub(crate) async fn repair(context: &Context) -> Result<()> {
     Ok(())
 }
 
+/// Reinstalls the guard, and requests a new filter from the next run.
 async fn repair_guard(session: &mut Session, inbox: &Inbox) -> Result<()> {
     // This comes first, because the repair discards a filter that may be intact.
     steps::require_room_for_filter(session, inbox).await?;

@@ -19,7 +19,8 @@ pub(crate) async fn unmanage(context: &Context) -> Result<QualifiedName> {
     advisory_locks::acquire_run_lock(&mut session).await?;
     let observation = context.observe(&mut session).await?;
 
-    // The table is gone or has lost inboxd's comment, so only its record is left to delete.
+    // If the named table is gone or has lost inboxd's comment, only its record is left to delete.
+    // The observation is limited to the scope, so an unusable table in it is the named one.
     if let Some(name) = &context.scope.only
         && !observation.unusable_tables.is_empty()
         && !is_marked_as_managed(&mut session, name).await?

@@ -39,7 +39,8 @@ impl TryFrom<String> for Cron {
     type Error = String;
 
     fn try_from(text: String) -> Result<Self, String> {
-        // With `dom_and_dow`, a day must match both the day of the month and the weekday.
+        // These are the options of tokio-cron-scheduler, so that both compute the same times. With
+        // `dom_and_dow`, a day must match both the day of the month and the weekday.
         let parser = CronParser::builder()
             .seconds(Seconds::Required)
             .dom_and_dow(true)

@@ -138,8 +138,9 @@ impl Sources<'_> {
             "{key} and [databases] are both set: remove one of them"
         );
         let name = None;
+        let url = url.context(key)?;
         Ok(Some(Target {
-            database: Database::new(name, url.context(key)?),
+            database: Database::new(name, url),
             scope: self.scope(Vec::new()),
         }))
     }
@@ -184,15 +185,16 @@ impl Sources<'_> {
         Ok(url.into())
     }
 
-    fn url_in_file(&self, section: &str, file: &Path) -> UrlSource {
-        let setting = format!("{section}.file");
+    /// Does not read the file. That happens for each connection, so that the URL can be replaced.
+    fn url_in_file(&self, section_key: &str, file: &Path) -> UrlSource {
+        let setting = format!("{section_key}.file");
         UrlSource::file(setting, file.to_owned(), self.variables.clone())
     }
 
     /// Reads a URL from a variable. A missing or invalid one fails only when it is used, so that
     /// the other databases are still maintained.
-    fn url_in_variable(&self, section: &str, variable: &str) -> UrlSource {
-        let setting = format!("{section}.variable");
+    fn url_in_variable(&self, section_key: &str, variable: &str) -> UrlSource {
+        let setting = format!("{section_key}.variable");
         let Some(url) = self.variables.get(variable) else {
             return UrlSource::unusable(&setting, "the environment variable is not set");
         };

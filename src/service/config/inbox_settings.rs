@@ -59,7 +59,7 @@ pub(super) fn from_sections(
     all
 }
 
-/// Returns the settings of one section that can be parsed. Each invalid one is added to `errors`.
+/// Returns those settings of a section that can be parsed. Each invalid one is added to `errors`.
 fn parse_section(path: &str, section: &Map<String, Value>, errors: &mut Vec<String>) -> Settings {
     let mut settings = Settings::default();
     for (key, value) in section {
@@ -83,19 +83,20 @@ pub(super) fn from_flags_and_variables(
 ) -> Settings {
     let mut settings = flags;
     for key in KEYS {
-        let name = variable_name(key);
-        let Some(text) = variables.get(&name) else {
+        let variable = variable_name(key);
+        let Some(text) = variables.get(&variable) else {
             continue;
         };
         match parse_setting(key, value_of_variable(key, text)) {
             Ok(parsed) => settings = settings.or(parsed),
-            Err(error) => errors.push(format!("{name}: {}", error.problem)),
+            Err(error) => errors.push(format!("{variable}: {}", error.problem)),
         }
     }
 
-    for InvalidSetting { name, error } in settings.errors() {
-        let flag = flag_name(name);
-        errors.push(format!("--{flag} or {}: {error}", variable_name(name)));
+    for InvalidSetting { name: key, error } in settings.errors() {
+        let flag = flag_name(key);
+        let variable = variable_name(key);
+        errors.push(format!("--{flag} or {variable}: {error}"));
     }
     settings
 }

@@ -89,7 +89,8 @@ fn describe_problem(key: &str, message: String) -> String {
     }
 }
 
-/// Returns user input to quote in an error, or `…` if it looks like a URL with a password.
+/// Returns user input to quote in an error, or `…` if it may be a connection string with a
+/// password, either as a URL or as `key=value` pairs.
 pub(crate) fn redact(input: &str) -> &str {
     if input.contains([':', '@', '=']) {
         "…"

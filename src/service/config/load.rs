@@ -33,12 +33,12 @@ pub(crate) struct Config {
 }
 
 impl Config {
-    /// Loads the file, the variables and the flags. `database` is the value of `--database`.
+    /// Loads the file, the variables and the flags. `only_database` is the value of `--database`.
     pub(crate) fn load(
         path: Option<&Path>,
         variables: Variables,
         flags: Settings,
-        database: Option<&str>,
+        only_database: Option<&str>,
     ) -> Result<Self> {
         let file = File::read(path, &variables)?;
         let mut errors = Vec::new();
@@ -52,7 +52,7 @@ impl Config {
             inbox_sections: &sections,
             overrides: &overrides,
         };
-        let targets = sources.targets(database, &mut errors)?;
+        let targets = sources.targets(only_database, &mut errors)?;
 
         errors.extend(errors_of_service_sections(&file));
         ensure!(

@@ -87,7 +87,8 @@ impl Token {
 }
 
 impl TokenSource {
-    fn secret(&self, variables: &Variables) -> Result<Secret> {
+    /// Reads the variable now. A file is only named here, and [`Token::secret`] reads it.
+    fn resolve(&self, variables: &Variables) -> Result<Secret> {
         match (&self.file, &self.variable) {
             (Some(file), None) => Ok(Secret::File(file.clone())),
             (None, Some(name)) => match variables.get(name) {
@@ -123,12 +124,13 @@ impl Http {
         for (access, variable, sources) in kinds {
             if let Some(text) = variables.get(variable) {
                 let secret = Secret::Fixed(text.as_str().into());
-                tokens.push(Token::new(access.to_string(), access, secret).context(variable)?);
+                let name = access.to_string();
+                tokens.push(Token::new(name, access, secret).context(variable)?);
             }
             for (index, source) in sources.iter().enumerate() {
                 // An error gives the entry's index, not its name, which may be a misplaced token.
                 let setting = format!("http.{access}_tokens[{index}]");
-                let secret = source.secret(variables).context(setting.clone())?;
+                let secret = source.resolve(variables).context(setting.clone())?;
                 tokens.push(Token::new(source.name.clone(), access, secret).context(setting)?);
             }
         }

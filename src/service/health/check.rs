@@ -57,9 +57,9 @@ struct Cache {
 #[derive(PartialEq, Eq)]
 struct Version {
     catalog: Value,
-    last_run: Option<i64>,
+    last_run_id: Option<i64>,
     /// The latest history event. It reveals commands that changed only inboxd's own tables.
-    last_event: Option<i64>,
+    last_event_id: Option<i64>,
 }
 
 /// Runs one health check on a new connection. A database error becomes a problem in the result.
@@ -136,16 +136,16 @@ impl Checker {
     async fn observe(
         &mut self,
         context: &Context,
-        last_run: Option<i64>,
-        last_event: Option<i64>,
+        last_run_id: Option<i64>,
+        last_event_id: Option<i64>,
     ) -> Result<Observation> {
         let scope = &context.scope;
         let server = catalog::server_state(&mut self.session).await?;
         let catalog = catalog::version(&mut self.session, &scope.named_tables()).await?;
         let version = Version {
             catalog,
-            last_run,
-            last_event,
+            last_run_id,
+            last_event_id,
         };
         // Compare first: `load_metadata` replaces the cached version.
         let has_changed = self
@@ -195,7 +195,8 @@ impl Checker {
         Ok(metadata)
     }
 
-    /// Reads the locks that block inserts, the stalls and the number of free connections.
+    /// Adds to the observation the locks that block inserts, the stalls and a shortage of
+    /// connections.
     async fn gather_evidence(
         &mut self,
         observation: Observation,
@@ -209,7 +210,7 @@ impl Checker {
             .collect();
         let blockers = blockers::find_insert_blockers(&mut self.session, &tables).await?;
         let stalls = stall::find(&mut self.session, &observation, &mut self.queues).await?;
-        let in_use = catalog::connections(&mut self.session).await?;
+        let connection_counts = catalog::connections(&mut self.session).await?;
 
         Ok(Evidence {
             observation,
@@ -218,11 +219,12 @@ impl Checker {
             blockers,
             stalls,
             last_run,
-            shortage: connections::shortage_problem(&in_use, open_problems),
+            shortage: connections::shortage_problem(&connection_counts, open_problems),
         })
     }
 
-    /// Sends test inserts to the inboxes that are not failing already, and returns all problems.
+    /// Sends the test inserts that are due to the inboxes that are not failing already, and returns
+    /// all problems. Stores the failed tests in `evidence`.
     async fn test_and_judge(
         &mut self,
         evidence: &mut Evidence,
@@ -254,7 +256,7 @@ impl Checker {
 impl Version {
     /// Whether the test inserts must be repeated. A new history event alone rarely affects them.
     fn affects_inserts(&self, previous: &Self) -> bool {
-        self.catalog != previous.catalog || self.last_run != previous.last_run
+        self.catalog != previous.catalog || self.last_run_id != previous.last_run_id
     }
 }
 

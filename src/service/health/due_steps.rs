@@ -17,7 +17,7 @@ use crate::service::{
 const TIME_FOR_NEW_DAY: TimeDelta = TimeDelta::minutes(15);
 
 const LAST_DAY_GROWS: &str = "Inserts go on: the last day takes all later messages, and grows.";
-const HARMLESS: &str = "Messages are not affected.";
+const MESSAGES_UNAFFECTED: &str = "Messages are not affected.";
 const NONE_FOR_TODAY: &str = "no partition for today";
 const REMOVE_CAUSE: &str = "Remove the cause. The next run tries again.";
 
@@ -73,7 +73,7 @@ impl<'a> DueSteps<'a> {
         let step_error = self.errors_of_due_steps(phase).first().copied();
         let run_error = self.last_run.and_then(|run| run.error.as_ref());
         match step_error.or(run_error) {
-            Some(error) => problem.caused_by(error).remedy(self.remedy_for_error()),
+            Some(error) => problem.caused_by(error).remedy(self.remedy_for_failure()),
             None => problem.remedy(format!("Run {}.", self.inboxd.with("run"))),
         }
     }
@@ -188,8 +188,8 @@ impl<'a> DueSteps<'a> {
         let problem = Problem::warning(ProblemKind::Configuration, summary);
 
         // A missing change trigger belongs to the same phase, and is reported as a defect.
-        let is_reported = self.inbox.days_without_change_trigger().is_some();
-        if self.has_failed(Phase::Configure) && !is_reported {
+        let is_reported_as_defect = self.inbox.days_without_change_trigger().is_some();
+        if self.has_failed(Phase::Configure) && !is_reported_as_defect {
             return Some(self.with_cause_and_remedy(Phase::Configure, problem));
         }
 
@@ -214,8 +214,8 @@ impl<'a> DueSteps<'a> {
     /// Warns if removals have waited for a standby for [`standbys::WARN_AFTER`] or longer.
     fn postponed_removals_problem(&self) -> Option<Problem> {
         let waited = self.observation.removals_postponed_for(self.inbox);
-        let is_due = self.steps.iter().any(|step| step.phase.removes());
-        if !is_due || waited < standbys::WARN_AFTER {
+        let is_removal_due = self.steps.iter().any(|step| step.phase.removes());
+        if !is_removal_due || waited < standbys::WARN_AFTER {
             return None;
         }
 
@@ -244,7 +244,7 @@ impl<'a> DueSteps<'a> {
             .find(|error| error.kind != ErrorKind::Busy)?;
 
         let problem = Problem::warning(ProblemKind::Removal, "an old filter cannot be removed")
-            .detail(HARMLESS)
+            .detail(MESSAGES_UNAFFECTED)
             .caused_by(&without_hint(error))
             .remedy(REMOVE_CAUSE);
         Some(problem)
@@ -265,7 +265,7 @@ impl<'a> DueSteps<'a> {
         };
 
         let mut problem = Problem::warning(ProblemKind::Removal, summary)
-            .detail(HARMLESS)
+            .detail(MESSAGES_UNAFFECTED)
             .remedy(remedy);
         for error in errors {
             problem = problem.caused_by(&without_hint(error));
@@ -285,7 +285,7 @@ impl<'a> DueSteps<'a> {
         );
         let mut problem = self.with_cause_and_remedy(Phase::Close, problem);
         // During a pause nothing is retried, so the remedy to resume stays.
-        if let Some(retry) = self.next_retry()
+        if let Some(retry) = self.first_retry()
             && self.observation.pause.is_none()
         {
             problem = problem.remedy(format!(
@@ -297,8 +297,8 @@ impl<'a> DueSteps<'a> {
         Some(problem)
     }
 
-    /// Returns the remedy for a failed step. The owner's privileges decide it, not the error.
-    fn remedy_for_error(&self) -> String {
+    /// The privileges of the owner and of inboxd's role decide the remedy, not the step's error.
+    fn remedy_for_failure(&self) -> String {
         let parent = &self.inbox.parent;
         let owner = &parent.owner.name;
         if !parent.owner.is_available {
@@ -328,8 +328,9 @@ impl<'a> DueSteps<'a> {
             .collect()
     }
 
-    /// Returns when the service repeats the first step of this inbox that is in backoff.
-    fn next_retry(&self) -> Option<Retry> {
+    /// Returns the retry of this inbox's first step in backoff, whatever its phase. Another step
+    /// may be retried earlier.
+    fn first_retry(&self) -> Option<Retry> {
         self.steps_of_last_run()
             .iter()
             .filter(|record| record.step.inbox == *self.inbox.name())

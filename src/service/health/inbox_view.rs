@@ -104,6 +104,7 @@ impl InboxView {
         views
     }
 
+    /// The status is left at its default. [`InboxView::all`] sets it from the problems.
     fn new(inbox: &Inbox, statistics: &StatisticsByTable, observation: &Observation) -> Self {
         let now = observation.now;
         let policy = inbox.policy();
@@ -125,7 +126,7 @@ impl InboxView {
             policy: Some(policy.clone()),
             retention_days: policy
                 .retention
-                .map(|time| time.as_secs() / SECONDS_PER_DAY),
+                .map(|retention| retention.as_secs() / SECONDS_PER_DAY),
             runway_seconds: inbox.runway_end(now).map(|end| (end - now).num_seconds()),
             bytes: total_bytes(inbox, &attached, statistics),
             dead_rows: attached.iter().map(|day| day.dead_rows).sum(),
@@ -217,14 +218,14 @@ impl InboxView {
         duplicates: Result<u64, &'static str>,
     ) {
         self.new_per_minute = new.ok();
-        self.set_unknown(Measure::NewPerMinute, new.err());
+        self.set_reason_if_unknown(Measure::NewPerMinute, new.err());
 
         self.duplicates_per_minute = duplicates.ok();
-        self.set_unknown(Measure::DuplicatesPerMinute, duplicates.err());
+        self.set_reason_if_unknown(Measure::DuplicatesPerMinute, duplicates.err());
     }
 
     /// Stores why a number is unknown, or marks it as known if `reason` is `None`.
-    fn set_unknown(&mut self, measure: Measure, reason: Option<&'static str>) {
+    fn set_reason_if_unknown(&mut self, measure: Measure, reason: Option<&'static str>) {
         match reason {
             Some(reason) => self.unknown.insert(measure, reason),
             None => self.unknown.remove(&measure),

@@ -74,6 +74,7 @@ fn detached_days_problem(
     let problem = Problem::failing(ProblemKind::DetachedPartition, summary).detail(effect);
     let problem = due.with_cause_and_remedy(Phase::Provide, problem);
 
+    // A specific remedy replaces the general one that `with_cause_and_remedy` has set.
     match remedy_for_detached(inbox, detached, due, inboxd) {
         Some(remedy) => Some(problem.remedy(remedy)),
         None => Some(problem),
@@ -91,25 +92,27 @@ fn remedy_for_detached(
     let acknowledge = acknowledge_command(inbox, detached, inboxd);
 
     // A run does not attach a table that has lost inboxd's comment.
-    let markers: Vec<Sql> = detached
+    let restore_comments: Vec<Sql> = detached
         .iter()
         .filter(|day| day.marker.is_none())
         .map(|day| comments::mark_sql(&day.name))
         .collect();
-    if !markers.is_empty() {
+    if !restore_comments.is_empty() {
         return Some(format!(
             "{} The next run then attaches the table, and it expires like any day. If you have \
              emptied it or want to keep it, run {acknowledge} instead.",
-            remedies::sql_remedy(markers)
+            remedies::sql_remedy(restore_comments)
         ));
     }
 
-    let columns: Vec<Sql> = detached
+    // PostgreSQL attaches a table only if it has all columns of the inbox.
+    let add_columns: Vec<Sql> = detached
         .iter()
         .flat_map(|day| remedy_sql::add_missing_columns(inbox, day))
         .collect();
-    if !columns.is_empty() {
-        return Some(format!("{} Then run {run}.", remedies::sql_remedy(columns)));
+    if !add_columns.is_empty() {
+        let remedy = remedies::sql_remedy(add_columns);
+        return Some(format!("{remedy} Then run {run}."));
     }
 
     due.has_failed(Phase::Provide)

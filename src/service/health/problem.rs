@@ -179,7 +179,7 @@ impl Problem {
         self.detail(error.to_string())
     }
 
-    /// Returns the text of the error that caused the problem. `None` if no error did.
+    /// Returns the text of the first error that caused the problem. `None` if no error did.
     pub(crate) fn error_text(&self) -> Option<String> {
         self.errors.first().map(Error::to_string)
     }
@@ -259,6 +259,7 @@ impl Problem {
         }
     }
 
+    /// Errors are compared only by their SQLSTATE, because their texts can name the inbox.
     fn has_same_cause(&self, other: &Self) -> bool {
         self.kind == other.kind
             && self.severity == other.severity

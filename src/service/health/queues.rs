@@ -77,13 +77,13 @@ impl Queues {
     /// too, so that a retry does not start it again.
     fn note_wait(&mut self, waiter: &Writer, head: &Writer, now: Instant) {
         let reported = self.reported_wait(waiter, head, now);
-        let head = Head {
+        let key = Head {
             inbox: waiter.inbox,
             transaction: head.id.clone(),
             pid: head.pid,
         };
 
-        let waiting = self.heads.entry(head).or_insert(Waiting {
+        let waiting = self.heads.entry(key).or_insert(Waiting {
             seen_at: now,
             duration: Duration::ZERO,
         });
@@ -119,9 +119,10 @@ impl Head {
     }
 }
 
-/// Whether a writer waits for a lock, and only other consumers are in its way.
+/// Whether a waiting writer waits for a lock, and only other consumers are in its way.
 fn waits_for_consumers(waiter: &Writer, writers: &[Writer]) -> bool {
     let is_consumer = |pid: &i32| writers.iter().any(|writer| writer.pid == *pid);
+    // A committing writer waits for a standby. It has no blockers, so `all` would be true for it.
     !waiter.is_committing && waiter.blockers.iter().all(is_consumer)
 }
 

@@ -216,15 +216,15 @@ fn advice_on_access(missing: &[(Identifier, MissingAccess)]) -> Option<String> {
 }
 
 /// Returns the advice for objects that inboxd did not create. `noun` is their kind, such as
-/// `index`.
-fn advice_on_foreign_objects(noun: &str, objects: &[TableObject], advice: &str) -> String {
+/// `index`. `hint` becomes the last sentence, and has no full stop.
+fn advice_on_foreign_objects(noun: &str, objects: &[TableObject], hint: &str) -> String {
     let names: Vec<String> = objects
         .iter()
         .map(|object| format!("{} on {}", object.name, object.table))
         .collect();
     format!(
         "Find out who has made the {noun} {}. If a tool such as pg_repack is at work, let it \
-         finish. Otherwise ask its owner to remove it. {advice}.",
+         finish. Otherwise ask its owner to remove it. {hint}.",
         format::list(&names)
     )
 }

@@ -95,9 +95,9 @@ fn early_removals(
     let mut removals = Vec::new();
     for partition in inbox.attached() {
         let would_be_kept = former_policy.retains(partition, now);
-        let has_expired_by_change = !policy.retains(partition, changed_at);
+        let was_expired_at_change = !policy.retains(partition, changed_at);
         if would_be_kept
-            && has_expired_by_change
+            && was_expired_at_change
             && let Some(day) = partition.range.day()
             && let Some(at) = removal_at(partition, inbox, now)
         {

@@ -117,7 +117,7 @@ async fn find_suspects(
         suspects.retain(|inbox, suspect| {
             let current = polls.remove(inbox).unwrap_or_default();
             suspect.add_poll(current);
-            suspect.is_stalled()
+            suspect.may_be_stalled()
         });
     }
     Ok(suspects)
@@ -192,7 +192,7 @@ impl Suspect {
         self.previous = current;
     }
 
-    fn is_stalled(&self) -> bool {
+    fn may_be_stalled(&self) -> bool {
         !self.has_committed && self.polls_without_wait <= MAX_GAP
     }
 }

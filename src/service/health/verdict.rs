@@ -82,7 +82,7 @@ fn problems_of_inbox(inbox: &Inbox, evidence: &Evidence, inboxd: &Command) -> Ve
     problems.extend(due.problems());
     problems.extend(lost_days::problems(inbox, observation, &due, inboxd));
     problems.extend(doubled::problems(inbox, last_run, inboxd));
-    problems.extend(waiting_consumers_problem(inbox, evidence));
+    problems.extend(lock_or_stall_problem(inbox, evidence));
     for (name, risk) in risky_publications(inbox) {
         problems.push(remedies::publication_problem(inbox, name, risk, inboxd));
     }
@@ -133,13 +133,14 @@ fn phase_of_repair(defect: &Defect) -> Option<Phase> {
         Defect::MissingCtidCheck | Defect::UnprotectedDays(_) | Defect::WrongIdentity(_) => {
             Some(Phase::Adjust)
         }
-        // `remedies::defect_problem` has the remedy for every other defect.
+        // `remedies::defect_problem` has the remedy for every other defect. That includes
+        // `MissingKey`, although a run also tries to restore the key.
         _ => None,
     }
 }
 
 /// Reports a lock that blocks inserts, or else a stall. The lock would explain a stall too.
-fn waiting_consumers_problem(inbox: &Inbox, evidence: &Evidence) -> Option<Problem> {
+fn lock_or_stall_problem(inbox: &Inbox, evidence: &Evidence) -> Option<Problem> {
     let blocker = evidence
         .blockers
         .iter()
@@ -154,12 +155,12 @@ fn waiting_consumers_problem(inbox: &Inbox, evidence: &Evidence) -> Option<Probl
     Some(problem)
 }
 
-/// Reports a read-only database, unless a known problem names the setting that causes it.
+/// Reports a read-only database, unless a harmful setting is reported, which may be the cause.
 fn read_only_problem(observation: &Observation, known: &[Problem]) -> Option<Problem> {
-    let is_explained = known
+    let has_harmful_setting = known
         .iter()
         .any(|problem| problem.kind == ProblemKind::Setting);
-    if !observation.server.is_read_only || is_explained {
+    if !observation.server.is_read_only || has_harmful_setting {
         return None;
     }
 
@@ -211,7 +212,7 @@ fn no_inbox_problem(observation: &Observation, inboxd: &Command) -> Option<Probl
 }
 
 fn wrong_clock_problem(observation: &Observation) -> Option<Problem> {
-    let difference = format::rounded(observation.clock_difference()?);
+    let difference = format::rounded(observation.excessive_clock_difference()?);
     let summary = format!("The clocks of database and host differ by {difference}");
     let problem = Problem::warning(ProblemKind::Clock, summary)
         .detail("Nothing is removed until they agree.")

@@ -96,17 +96,18 @@ impl GuardState {
     /// If today's partition is detached, keep sending inserts to it, so that they fail. In another
     /// day, a duplicate of one of its messages would be accepted.
     pub(crate) fn days_to_open(&self, attached: &BTreeSet<Day>, today: Day) -> OpenDays {
-        let today = today.max(self.open.first_open);
-        if !attached.contains(&today) {
+        // The first open day never moves back here, even if the clock does.
+        let current = today.max(self.open.first_open);
+        if !attached.contains(&current) {
             return self.open;
         }
 
-        let mut first_open = today;
+        let mut first_open = current;
         while first_open > self.open.first_open && attached.contains(&first_open.plus(-1)) {
             first_open = first_open.plus(-1);
         }
 
-        let mut last_day = today;
+        let mut last_day = current;
         while attached.contains(&last_day.plus(1)) {
             last_day = last_day.plus(1);
         }
@@ -236,6 +237,7 @@ impl Filter {
         let has_changed = !self.attachments.contains(&partition.attachment());
         // A default partition has no range, and can hold rows of any day.
         let has_closed_days = partition.range().is_none_or(|range| self.covers(range));
+        // A build records no partition whose detach has begun, so that one always looks changed.
         has_changed && has_closed_days && !partition.is_detach_pending
     }
 }

@@ -201,7 +201,7 @@ impl Inbox {
         }
     }
 
-    /// Whether the column comment is up to date, that is, holds exactly [`Self::stored`].
+    /// Whether the column comment is up to date, that is, contains [`Self::stored`].
     pub(crate) fn is_policy_stored(&self) -> bool {
         self.parent
             .policy_comment
@@ -221,7 +221,7 @@ impl Inbox {
     }
 
     /// Whether a day was dropped, truncated or detached within its retention, and no operator has
-    /// acknowledged that.
+    /// acknowledged that. An acknowledgement clears the damage or deletes the record of the day.
     pub(crate) fn is_lost(&self, day: &Partition, now: DateTime<Utc>) -> bool {
         let has_lost_rows = match day.stage {
             Stage::Attached => day.is_damaged(),

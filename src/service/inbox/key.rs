@@ -70,7 +70,8 @@ impl Key {
     }
 
     /// The unique keys that contain the UUIDv7 column, the shortest first. They come from the
-    /// parent's indexes if it has any, or else from those of the partitions.
+    /// parent's indexes if it has any, or else from those of the partitions. A table that is not
+    /// partitioned by range has no such column, so all its unique keys count.
     pub(crate) fn unique_keys_with_id(table: &Parent) -> Vec<Self> {
         let id = table.range_column.as_ref();
         let is_key_with_id =
@@ -152,6 +153,7 @@ impl Key {
 
     /// Counts the unique indexes besides the key, in the partition that has the fewest.
     pub(crate) fn count_other_keys(&self, table: &Parent) -> usize {
+        // An adopted table that is itself partitioned needs no unique index, and is left out.
         table
             .partitions
             .iter()

@@ -61,7 +61,8 @@ pub(crate) fn users_lines(comment: Option<&str>) -> Vec<&str> {
         .collect()
 }
 
-/// The comment of a partition that inboxd has created or adopted.
+/// The comment of a partition that inboxd has created or adopted. The guard's sequence and filter
+/// tables have the same comment, in which `is_damaged` records a bypass or a changed filter.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Deserialize, Serialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct PartitionMarker {

@@ -91,7 +91,8 @@ impl Default for Policy {
 }
 
 impl Policy {
-    /// The number of days that an inbox has once the first has expired. `None` if none expires.
+    /// The number of partitions that an inbox has once runs remove old days as fast as they create
+    /// new ones. `None` if the retention is unknown, because the number then keeps growing.
     pub(crate) fn partition_count(&self) -> Option<u64> {
         let past = (self.retention? + self.removal_delay).as_secs() / DAY.as_secs();
         let today = 1;

@@ -106,7 +106,8 @@ impl Range {
         }
     }
 
-    /// The days that the range covers. A range that lacks a bound counts as a single day.
+    /// The days that the range covers. A range with only one bound yields just [`Range::day`], and
+    /// a range without bounds yields nothing.
     pub(crate) fn days(self) -> impl Iterator<Item = Day> {
         let has_end = self.to.instant().is_some();
         std::iter::successors(self.day(), move |day| {

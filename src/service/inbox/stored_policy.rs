@@ -92,10 +92,10 @@ impl StoredPolicy {
         self.policy = changed;
     }
 
-    /// Builds the column comment: the user's lines of the `present` comment, then the policy.
-    pub(crate) fn to_comment(&self, present: Option<&str>) -> String {
+    /// Builds the column comment: the user's lines of the `existing` comment, then the policy.
+    pub(crate) fn to_comment(&self, existing: Option<&str>) -> String {
         let ours = marker::encode(self);
-        let mut lines = marker::users_lines(present);
+        let mut lines = marker::users_lines(existing);
         lines.push(&ours);
         lines.join("\n")
     }

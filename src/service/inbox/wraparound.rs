@@ -49,7 +49,7 @@ struct AgingInbox<'a> {
 impl Wraparound {
     /// The age in transactions that a day has at its removal, if it is frozen `days_early` days
     /// before it begins. `None` if that age is within the limit, or if the day is never removed.
-    pub(crate) fn excess_age(self, policy: &Policy, days_early: u16) -> Option<i64> {
+    pub(crate) fn age_if_too_old(self, policy: &Policy, days_early: u16) -> Option<i64> {
         let kept = policy.retention? + policy.removal_delay;
         let days_until_its_end = i64::from(days_early) + 1;
         let seconds = days_until_its_end * DAY_SECONDS + kept.as_secs().cast_signed();
@@ -66,7 +66,7 @@ impl Wraparound {
         let mut helped = Vec::new();
         let mut beyond_help = Vec::new();
         for (name, policy) in inboxes {
-            match self.excess_age(policy, DAYS_FROZEN_EARLY) {
+            match self.age_if_too_old(policy, DAYS_FROZEN_EARLY) {
                 Some(age) if age <= HIGHEST_LIMIT => helped.push(AgingInbox { name, age }),
                 Some(age) => beyond_help.push(AgingInbox { name, age }),
                 None => {}
@@ -157,7 +157,8 @@ mod tests {
                 transactions_per_day: 100,
                 measured_seconds: DAY_SECONDS,
             };
-            assert_eq!(server.excess_age(&Policy::default(), days_early), expected);
+            let age = server.age_if_too_old(&Policy::default(), days_early);
+            assert_eq!(age, expected);
         }
     }
 

@@ -1,6 +1,7 @@
 //! Checks that consumers can still insert: their roles, privileges, policies and session settings.
 //!
-//! Only the roles in `consumer_roles` are checked. Others may have lost their access on purpose.
+//! Only the roles in `consumer_roles` and the owner are checked for missing access. Others may have
+//! lost their access on purpose.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -177,8 +178,8 @@ fn fails_inserts(setting: &SessionSetting, role: &RoleFacts, table: &Parent) -> 
     }
 }
 
-/// Whether a boolean setting is on. PostgreSQL accepts `on`, `1`, and any prefix of `true` and
-/// `yes`.
+/// Whether the lowercase value of a boolean setting is on. PostgreSQL accepts `on`, `1`, and any
+/// prefix of `true` and `yes`.
 fn is_on(value: &str) -> bool {
     value == "on" || value.starts_with(['t', 'y', '1'])
 }

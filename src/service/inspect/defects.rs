@@ -10,7 +10,8 @@ use crate::service::inbox::{
 };
 
 /// Checks that a table is partitioned and keyed as an inbox must be, and returns its key. If
-/// `wanted` is `None`, either kind of partitioning is accepted.
+/// `wanted` is `None`, either kind of partitioning is accepted. A table whose guard was installed
+/// by a newer inboxd is refused too.
 pub(crate) fn check_layout(table: &Parent, wanted: Option<PartitionBy>) -> Result<Key, Defect> {
     let guard_comment = table
         .guard_function()
@@ -45,7 +46,7 @@ pub(super) fn find(table: &Parent, key: &Key, stored: &StoredPolicy) -> Vec<Defe
         missing_change_trigger(table),
         missing_ctid_check(table),
         unprotected_days(table),
-        wrong_identity(table),
+        wrong_replica_identity(table),
         unreadable_policy(table),
         other_unique_indexes(table, key, stored),
         before_triggers(table),
@@ -61,7 +62,7 @@ pub(super) fn find(table: &Parent, key: &Key, stored: &StoredPolicy) -> Vec<Defe
     let mut defects: Vec<_> = checks.into_iter().flatten().collect();
 
     // A change of owner also removes privileges, so only that cause is reported. It does not
-    // explain why the inbox's owner would lack rights on the inbox itself.
+    // explain why the inbox's owner would lack privileges on the inbox itself.
     let is_explained_by_owner = other_owner(table).is_some() && !table.owner_lacks_rights;
     if !is_explained_by_owner {
         defects.extend(access_defects(table, stored));
@@ -166,7 +167,7 @@ fn unprotected_days(table: &Parent) -> Option<Defect> {
 }
 
 /// Finds the tables with a wrong replica identity. It matters only if the inbox is published.
-fn wrong_identity(table: &Parent) -> Option<Defect> {
+fn wrong_replica_identity(table: &Parent) -> Option<Defect> {
     if table.publications.is_empty() {
         return None;
     }
@@ -216,6 +217,7 @@ fn before_triggers(table: &Parent) -> Option<Defect> {
 }
 
 /// Finds the user's other triggers that fire when the guard moves the stored row of a duplicate.
+/// They include `before` triggers for each statement, which cannot change a row.
 fn after_triggers(table: &Parent) -> Option<Defect> {
     let triggers = users_triggers(table, |trigger| {
         !can_change_rows(trigger) && table.is_guarded() && trigger.fires_for_moves()

@@ -50,7 +50,7 @@ impl Discovered {
             || self.unusable_tables.iter().any(|table| table.name == *name)
     }
 
-    /// Adds each expected table that was not found as an unusable one.
+    /// Reports each expected table as unusable, unless it is already listed.
     fn add_missing_tables<'a>(&mut self, expected: impl Iterator<Item = &'a QualifiedName>) {
         for name in expected {
             if !self.has_table(name) {
@@ -109,16 +109,16 @@ pub(crate) fn discover(
 
         let name = table.name.clone();
         let mut stored = choose_policy(&table, &remembered);
-        // A copy needs an id of its own. A replaced table gets one too, so that its old name stays
-        // unmatched and is reported by rule 3.
+        // A copied table needs an id of its own. A replaced table gets one too, so that its old
+        // name stays unmatched and is reported by rule 3.
         if is_replaced(&table, &ordinary_tables) || found.has_id(stored.id) {
             stored.id = Uuid::new_v4();
         }
-        // The copies that are left after the loop belong to inboxes whose table is missing.
+        // The policies that are left after the loop belong to inboxes whose table is missing.
         remembered.inboxes.retain(|copy| copy.id != stored.id);
-        let seen = remembered.partitions.remove(&stored.id).unwrap_or_default();
+        let rows = remembered.partitions.remove(&stored.id).unwrap_or_default();
         let doubled = remembered.doubled.remove(&stored.id).unwrap_or_default();
-        match assemble_inbox(table, stored, &detached, seen, now) {
+        match assemble_inbox(table, stored, &detached, rows, now) {
             Ok(inbox) => found.inboxes.push(Inbox { doubled, ..inbox }),
             Err(defect) => found.unusable_tables.push(UnusableTable { name, defect }),
         }
@@ -194,6 +194,7 @@ fn choose_policy(table: &Parent, remembered: &Remembered) -> StoredPolicy {
 /// Returns the copy of a policy with only those consumer roles that can use the inbox already.
 /// Other roles can edit the copy, and must not gain access through it.
 fn without_new_access(mut copy: StoredPolicy, table: &Parent) -> StoredPolicy {
+    // A backup role reads but cannot insert, so this leaves the roles that can do both.
     let consumers = &table.readers() - &table.backup_roles();
     copy.policy
         .consumer_roles
@@ -208,7 +209,7 @@ fn assemble_inbox(
     table: Parent,
     mut stored: StoredPolicy,
     detached: &[Relation],
-    seen: Vec<PartitionRow>,
+    rows: Vec<PartitionRow>,
     now: DateTime<Utc>,
 ) -> Result<Inbox, Defect> {
     let any_partitioning = None;
@@ -230,7 +231,7 @@ fn assemble_inbox(
         .map(|day| day.name.clone())
         .collect();
     let mut inbox = Inbox {
-        partitions: partitions::list(&table, detached, seen),
+        partitions: partitions::list(&table, detached, rows),
         abandoned_days,
         doubled: Doubled::default(),
         guard: table.guard_state(),

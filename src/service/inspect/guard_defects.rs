@@ -103,10 +103,10 @@ fn has_intact_triggers(table: &Parent, names: &ObjectNames, key: &Key) -> bool {
         && table.renamed_triggers().next().is_none();
 
     // A partition lists a cloned trigger only if it is enabled differently from the parent's.
-    let is_changed_clone = |clone: &Trigger| {
+    let is_changed_clone = |trigger: &Trigger| {
         // The guard's own clone is recognized by its function too, in case it was renamed.
-        let is_disabled_guard = clone.function == names.guard() && !clone.is_enabled;
-        is_disabled_guard || expected.iter().any(|trigger| trigger.name == clone.name)
+        let is_disabled_guard = trigger.function == names.guard() && !trigger.is_enabled;
+        is_disabled_guard || expected.iter().any(|ours| ours.name == trigger.name)
     };
     let has_changed_clone = table
         .partitions
@@ -126,12 +126,13 @@ fn has_privileges(objects: &OwnObjects) -> bool {
         .functions
         .iter()
         .all(|function| function.owner_may_execute);
-    let owner_lacks_rights = objects
+    let owner_may_use_relations = objects
         .relations
         .iter()
-        .any(|relation| relation.is_marked() && relation.owner_lacks_rights);
+        .filter(|relation| relation.is_marked())
+        .all(|relation| !relation.owner_lacks_rights);
 
-    all_may_call_default && owner_may_execute && !owner_lacks_rights
+    all_may_call_default && owner_may_execute && owner_may_use_relations
 }
 
 /// Whether the sequence is defined as inboxd creates it, and has not been set back.
@@ -202,7 +203,8 @@ pub(super) fn has_intact_ctid_check(table: &Parent) -> bool {
         && has_intact_function(objects, &name, &body_checksum(CHECK_CTID), PLAIN_ATTRIBUTES)
 }
 
-/// Whether the default of `inbox_day` allows a different range of days than the stored state.
+/// Whether the function behind the default of `inbox_day` has another body than the guard's state
+/// implies. `false` if the function or the state is missing.
 pub(crate) fn has_other_day_function(table: &Parent) -> bool {
     let (Some(objects), Some(state)) = (&table.objects, table.guard_state()) else {
         return false;

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use crate::service::inbox::{Function, Identifier, Parent, Relation};
 
-/// inboxd's trigger functions that other roles may execute, possibly with the owner's rights.
+/// inboxd's trigger functions that other roles may execute, possibly as the functions' owner.
 pub(crate) fn functions_with_wrong_privileges(table: &Parent) -> Vec<&Function> {
     let Some(objects) = &table.objects else {
         return Vec::new();
@@ -18,7 +18,8 @@ pub(crate) fn functions_with_wrong_privileges(table: &Parent) -> Vec<&Function> 
         .collect()
 }
 
-/// inboxd's tables and sequence whose grants are not exactly `select` for the inbox's readers.
+/// inboxd's tables and sequence whose grants are not exactly `select` for the inbox's readers, or
+/// whose owner lacks privileges on them. Those that have another owner than the inbox are left out.
 pub(crate) fn relations_with_wrong_privileges(table: &Parent) -> Vec<&Relation> {
     let readers = table.readers();
     table

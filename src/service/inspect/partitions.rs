@@ -14,7 +14,7 @@ pub(super) fn list(
     let is_restored = !table
         .partitions
         .iter()
-        .any(|relation| rows.iter().any(|row| has_same_oid(row, relation)));
+        .any(|relation| rows.iter().any(|row| has_same_oid_and_range(row, relation)));
 
     let mut partitions = Vec::new();
     for relation in &table.partitions {
@@ -45,7 +45,8 @@ pub(super) fn list(
 /// comment after a restore. A table that somebody has created in its place has neither.
 fn is_row_of_partition(row: &PartitionRow, relation: &Relation, is_restored: bool) -> bool {
     let has_same_place = row.name == relation.name || Some(row.range) == relation.range();
-    has_same_oid(row, relation) || (has_same_place && (relation.is_marked() || is_restored))
+    has_same_oid_and_range(row, relation)
+        || (has_same_place && (relation.is_marked() || is_restored))
 }
 
 /// Recognizes a detached partition by its name, or by its oid if it was renamed. A partition that
@@ -56,9 +57,8 @@ fn is_row_of_detached(row: &PartitionRow, relation: &Relation, is_restored: bool
     row.name == relation.name || (is_same_table && !row.is_removing)
 }
 
-/// Whether the row has the oid and the range of the table. The oid alone is not enough, because a
-/// restore can give it to another partition.
-fn has_same_oid(row: &PartitionRow, relation: &Relation) -> bool {
+/// The oid alone does not identify a partition, because a restore can give it to another one.
+fn has_same_oid_and_range(row: &PartitionRow, relation: &Relation) -> bool {
     row.table_oid == relation.oid && Some(row.range) == relation.range()
 }
 

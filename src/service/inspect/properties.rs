@@ -50,7 +50,7 @@ fn identity_to_set(table: &Parent, descendant: &Descendant) -> Option<ReplicaIde
     if !descendant.has_messages {
         return None;
     }
-    let needed = table.identity_of_day(descendant.has_identity_index);
+    let needed = table.needed_identity_of_day(descendant.has_identity_index);
     match (needed, descendant.replica_identity) {
         // An index that somebody has chosen identifies a row as well as the primary key does.
         (ReplicaIdentity::Default, ReplicaIdentity::Index) => None,

@@ -28,7 +28,7 @@ pub(crate) fn publications_of(table: &Parent, all: &[Publication]) -> Vec<Public
         .filter(|publication| {
             includes_parent(publication, table)
                 || lists_a_day(publication, table)
-                || includes_our_schema(publication, table)
+                || includes_partition_schema(publication, table)
         })
         .cloned()
         .collect()
@@ -91,7 +91,7 @@ fn lists_a_day(publication: &Publication, table: &Parent) -> bool {
         .any(|day| publication.lists(day.oid))
 }
 
-fn includes_our_schema(publication: &Publication, table: &Parent) -> bool {
+fn includes_partition_schema(publication: &Publication, table: &Parent) -> bool {
     table
         .objects
         .as_ref()

@@ -50,6 +50,7 @@ fn reason_to_remove(policy: &Policy) -> String {
 }
 
 /// The partitions that this run removes. One that a person has detached is never among them.
+/// There are none while the clocks of host and database disagree, because either may be wrong.
 fn removable(inbox: &Inbox, conditions: Conditions) -> impl Iterator<Item = &Partition> {
     inbox.partitions.iter().filter(move |partition| {
         conditions.clocks_agree

@@ -22,13 +22,13 @@ pub(super) fn freeze(inbox: &Inbox, conditions: Conditions) -> Vec<Step> {
 
     let mut steps = Vec::new();
     let is_yesterday_closed = inbox.filter().is_some_and(|filter| filter.until == today);
-    let ages_despite_early_freeze = server.excess_age(policy, DAYS_FROZEN_EARLY).is_some();
+    let ages_despite_early_freeze = server.age_if_too_old(policy, DAYS_FROZEN_EARLY).is_some();
     if is_yesterday_closed && ages_despite_early_freeze {
         steps.extend(freeze_once_today(inbox, today.plus(-1), today));
     }
 
     // Without a freeze, a day ages from its creation, which is `ahead` days before it begins.
-    if server.excess_age(policy, policy.ahead).is_some() {
+    if server.age_if_too_old(policy, policy.ahead).is_some() {
         steps.extend(freeze_once_today(inbox, today.plus(1), today));
     }
     steps

@@ -88,7 +88,8 @@ fn reason_to_distrust_filter(
 
     // A future day that the filter has recorded has had its reset, and must not cause another.
     let latest_expected = tomorrow.max(guard.open.first_open).number();
-    let has_new_future_day = latest_day? > latest_expected.max(filter.latest_day);
+    let has_new_future_day =
+        latest_day.is_some_and(|day| day > latest_expected.max(filter.latest_day));
     has_new_future_day
         .then_some("a row was inserted into a future day, which slows down other inserts")
 }

@@ -39,7 +39,8 @@ pub(crate) fn plan(inbox: &Inbox, conditions: Conditions) -> Vec<Step> {
 
     if !inbox.is_pinned() {
         steps.extend(create::create(inbox, conditions));
-        if inbox.guard_defects().next().is_none() {
+        let is_guard_intact = inbox.guard_defects().next().is_none();
+        if is_guard_intact {
             steps.extend(guard::reset(inbox, conditions.now));
             // This must follow `reattach` and `create`, because it opens the days that they add.
             steps.extend(guard::open(inbox, &steps, conditions.now));

@@ -57,7 +57,8 @@ impl Step {
         }
     }
 
-    /// The partition that the step changes. `None` if the step concerns the whole inbox.
+    /// The partition that the step changes, with its range. `None` if the step concerns the whole
+    /// inbox, or only names a table: see [`Self::table`].
     pub(crate) fn target(&self) -> Option<&Target> {
         match &self.action {
             Action::Create(target)

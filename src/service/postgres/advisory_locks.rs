@@ -141,8 +141,8 @@ async fn acquire(
     Ok(false)
 }
 
-/// Takes a lock if it is free, and returns whether it did. The server frees the lock if our session
-/// is idle for a minute.
+/// Takes a lock if it is free, and returns whether it did. From then on, with or without the lock,
+/// the server ends our session if it is idle for a minute, which frees its locks.
 async fn try_acquire(session: &mut Session, lock: i64) -> Result<bool> {
     let try_lock = sql!(
         "select pg_try_advisory_lock({lock})

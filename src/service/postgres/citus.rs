@@ -26,11 +26,11 @@ const WORKER_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Keeps the schemas that this session creates on the coordinator.
 pub(super) async fn keep_schemas_local(session: &mut Session) -> Result<()> {
-    let keep_schemas_local = sql!(
+    let turn_off_sharding = sql!(
         "select set_config(name, 'off', false) from pg_settings
          where name = 'citus.enable_schema_based_sharding'"
     );
-    let script = Script::transaction(Role::Login, vec![keep_schemas_local]);
+    let script = Script::transaction(Role::Login, vec![turn_off_sharding]);
     session.execute(&script).await
 }
 
@@ -47,7 +47,8 @@ pub(super) fn limit_locks_on_workers_sql(lock_timeout: Duration) -> Sql {
     )
 }
 
-/// The statement that must begin a transaction which changes the days of this inbox, if any.
+/// The statement that must begin a transaction which changes the days of this inbox, if any. With a
+/// foreign key to a reference table, Citus must change the shards one after the other.
 pub(super) fn before_change_of_days_sql(table: &Parent) -> Option<Sql> {
     if !table.is_distributed() || table.related_tables.is_empty() {
         return None;

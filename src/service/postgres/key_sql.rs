@@ -31,14 +31,14 @@ pub(crate) fn hash(key: &Key, values: &[Sql], seed: i64) -> Sql {
 }
 
 /// Returns the advisory lock id for a key: its [`hash`], extended by the enum columns.
-pub(crate) fn lock(key: &Key, values: &[Sql], hash: Sql) -> Sql {
-    let mut lock = hash;
+pub(crate) fn lock_id(key: &Key, values: &[Sql], hash: Sql) -> Sql {
+    let mut id = hash;
     for (column, value) in zip(&key.columns, values) {
         if column.is_enum {
-            lock = hash_row(value, &lock);
+            id = hash_row(value, &id);
         }
     }
-    lock
+    id
 }
 
 /// Hashes one column, with `seed` as the hash so far.
@@ -131,7 +131,7 @@ pub(super) fn literals(key: &Key, texts: &[String]) -> Vec<Sql> {
 }
 
 /// Returns the clause of `alter table` that makes the key unique.
-pub(crate) fn constraint(key: &Key) -> Sql {
+pub(crate) fn add_constraint(key: &Key) -> Sql {
     if key.is_nullable() {
         sql!("add unique ({key})", key = key.names())
     } else {

@@ -42,12 +42,12 @@ pub(crate) async fn find(
     inbox: &Inbox,
     key_texts: &[String],
 ) -> Result<Option<Message>> {
-    let shown: Vec<&String> = inbox
+    let shown: Vec<&str> = inbox
         .parent
         .columns
         .iter()
         .filter(|column| !PAYLOAD_TYPES.contains(&column.base_type.name.as_str()))
-        .map(|column| &column.name.0)
+        .map(|column| column.name.as_literal())
         .collect();
     let values = key_sql::literals(&inbox.key, key_texts);
 
@@ -70,6 +70,8 @@ pub(crate) async fn find(
 
 /// Deletes a message while holding the guard's lock on its key, and records `event` if it existed.
 /// Returns [`Deletion::InProgress`], without waiting, if another transaction has that lock.
+///
+/// `event` must be an `insert … select` without a `where` clause, because one is appended to it.
 pub(crate) async fn delete(
     session: &mut Session,
     inbox: &Inbox,
@@ -79,9 +81,10 @@ pub(crate) async fn delete(
     let values = key_sql::literals(&inbox.key, key_texts);
     let lock_id = inbox.guard.as_ref().map(|guard| {
         let hash = key_sql::hash(&inbox.key, &values, guard.seed);
-        key_sql::lock(&inbox.key, &values, hash)
+        key_sql::lock_id(&inbox.key, &values, hash)
     });
 
+    // Without a guard there is no lock to take. Its id is then null, which `is not false` accepts.
     let statement = sql!(
         "with lock as materialized (
            select pg_try_advisory_xact_lock({lock_id}) is not false as is_ours

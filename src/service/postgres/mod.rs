@@ -25,7 +25,7 @@ pub(crate) use self::{
     connection::{ConnectionString, Database, Heartbeat, Session, TurnLength, UrlSource},
     role::Role,
     script::{Part, Script},
-    steps::{History, Kind},
+    steps::{History, Properties},
     store::{
         Store,
         events::{Audit, Event, EventKind, Level},

@@ -91,7 +91,7 @@ fn deduplicate_and_add_key(table: &QualifiedName, key: &Key) -> Sql {
          alter table {table} {add}",
         table,
         columns = key.names(),
-        add = key_sql::constraint(key),
+        add = key_sql::add_constraint(key),
     )
 }
 

@@ -72,7 +72,7 @@ impl Login {
         sql!(
             sql_file!("session/as_owner"),
             owner,
-            owner_name = owner.0,
+            owner_name = owner.as_literal(),
             statement = statement.to_string(),
             is_query = returns == Returns::Value,
         )

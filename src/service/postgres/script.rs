@@ -78,6 +78,7 @@ impl Script {
 
     /// Returns the end of a transaction: back to the login role, and then [`Self::as_login`]. Its
     /// lock timeout is very short, because inserts may be waiting for this transaction by then.
+    /// The list is empty if nothing must run as the login role.
     pub(super) fn ending_sql(&self) -> Vec<Sql> {
         if self.as_login.is_empty() {
             return Vec::new();

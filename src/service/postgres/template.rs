@@ -91,7 +91,7 @@ impl Sql {
 
     /// Formats numbers as an array such as `{1, 2}`. This is a value for [`Self::settings`], which
     /// quotes it.
-    pub(crate) fn array(numbers: Vec<impl ToSql>) -> String {
+    pub(crate) fn array_setting(numbers: Vec<impl ToSql>) -> String {
         format!("{{{}}}", numbers.to_sql())
     }
 
@@ -150,6 +150,13 @@ impl ToSql for String {
 impl ToSql for Sql {
     fn to_sql(&self) -> Sql {
         self.clone()
+    }
+}
+
+impl Identifier {
+    /// The name as text. [`sql!`] quotes that as a string literal, and not as an identifier.
+    pub(crate) fn as_literal(&self) -> &str {
+        &self.0
     }
 }
 

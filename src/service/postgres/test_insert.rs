@@ -22,6 +22,7 @@ const LOCK_TIMEOUT: Duration = Duration::from_millis(20);
 const STATEMENT_TIMEOUT: Duration = Duration::from_secs(2);
 
 pub(crate) enum TestOutcome {
+    /// The test found no fault, or need not or cannot be run on this inbox.
     Passed,
     /// The test timed out or met a lock. `blockers::find_insert_blockers` reports long-held locks.
     Skipped,
@@ -112,7 +113,7 @@ fn test_insert_sql(inbox: &Inbox, now: DateTime<Utc>) -> Sql {
         .into_iter()
         .map(|day| find_sample_sql(inbox, day));
     // The columns for the second insert, which has no rows and only tests `on conflict do nothing`.
-    let named = match citus::routing_columns(inbox) {
+    let empty_insert_columns = match citus::routing_columns(inbox) {
         Some(columns) => columns,
         None => inbox.parent.range_column.iter().cloned().collect(),
     };
@@ -121,8 +122,8 @@ fn test_insert_sql(inbox: &Inbox, now: DateTime<Utc>) -> Sql {
         sql_file!("guard/test_insert"),
         inbox = inbox.name(),
         guard = inbox.object_names().guard().name,
-        nulls = vec![sql!("null"); named.len()],
-        named,
+        nulls = vec![sql!("null"); empty_insert_columns.len()],
+        named = empty_insert_columns,
         find_sample = Sql::join(samples, "\n"),
         values = Sql::join(values, ", "),
         columns,

@@ -28,7 +28,8 @@ pub(crate) async fn restore(session: &mut Session, stop: &CancellationToken) -> 
     Ok(())
 }
 
-/// The inbox tables whose owner this session can `set role` to, the oldest first.
+/// The inbox tables whose owner this session can `set role` to, the oldest first. For a superuser,
+/// the owner must also be allowed to create schemas or to use the schema `inboxd`.
 pub(crate) async fn own_inboxes(session: &mut Session) -> Result<Vec<Parent>> {
     let no_further_names = &[];
     let mut tables = catalog::tables(session, no_further_names).await?.tables;

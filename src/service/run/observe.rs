@@ -49,7 +49,7 @@ impl Metadata {
     /// there, or named in the scope.
     pub(crate) async fn read(session: &mut Session, scope: &Scope) -> Result<Self> {
         let mut store = Store::open(session).await?;
-        let inboxes = store.inboxes().await?;
+        let inboxes = store.stored_policies().await?;
         let partitions = store.partitions().await?;
         let doubled = store.doubled().await?;
         let mut remembered = Remembered {
@@ -64,7 +64,8 @@ impl Metadata {
         names.extend(remembered.inboxes.iter().map(|known| known.table.clone()));
         let candidates = catalog::tables(session, &names).await?;
 
-        // An undo may have removed an empty day between the two reads. That day is not lost.
+        // An undo may have removed an empty day since the stored partitions were read. Read them
+        // again, so that this day is not reported as lost.
         let mut guards = candidates.tables.iter().filter_map(Parent::guard_state);
         if guards.any(|guard| guard.is_pinned) {
             remembered.partitions = Store::open(session).await?.partitions().await?;
@@ -119,7 +120,7 @@ impl Observation {
     }
 
     /// The difference between the clocks of database and host, if it is beyond the tolerance.
-    pub(crate) fn clock_difference(&self) -> Option<TimeDelta> {
+    pub(crate) fn excessive_clock_difference(&self) -> Option<TimeDelta> {
         let difference = (self.server.now - self.server.host_time).abs();
         (difference > CLOCK_TOLERANCE).then_some(difference)
     }
@@ -149,7 +150,7 @@ impl Observation {
             None
         };
         Conditions {
-            clocks_agree: self.clock_difference().is_none(),
+            clocks_agree: self.excessive_clock_difference().is_none(),
             wraparound,
             ..Conditions::at(self.now)
         }

@@ -19,8 +19,8 @@ use crate::service::{
     inbox::{Inbox, Settings},
     plan::{self, Action, Phase, Step},
     postgres::{
-        Event, History, Kind, RunRecord, Session, StepRecord, Store, TurnLength, advisory_locks,
-        catalog, steps,
+        Event, History, Properties, RunRecord, Session, StepRecord, Store, TurnLength,
+        advisory_locks, catalog, steps,
         store::{
             self,
             runs::{Retry, StepOutcome},
@@ -165,7 +165,7 @@ impl Run {
             // After the timeout a repair may be due. After a stop, the run must record its end.
             Some(Err(_)) | None => database.wait_for_turn(TurnLength::Short).await?,
         };
-        self.session = database.connect_in(turn).await?;
+        self.session = database.connect_with_turn(turn).await?;
         Ok(())
     }
 
@@ -213,17 +213,17 @@ impl Run {
     /// Makes passes until one has nothing to do, but at most [`MAX_PASSES`]. Returns the
     /// observation from which the last pass was planned.
     async fn make_passes(&mut self) -> Result<Observation> {
-        let mut number = FIRST_PASS;
+        let mut pass = FIRST_PASS;
         loop {
             let observation = self.context.observe(&mut self.session).await?;
             record::store_observation(&mut self.session, &self.context, &observation).await?;
 
             let steps_before = self.steps.len();
-            self.make_pass(&observation, number).await?;
-            if self.steps.len() == steps_before || number == MAX_PASSES {
+            self.make_pass(&observation, pass).await?;
+            if self.steps.len() == steps_before || pass == MAX_PASSES {
                 return Ok(observation);
             }
-            number += 1;
+            pass += 1;
         }
     }
 
@@ -254,7 +254,7 @@ impl Run {
     /// 3. A step that belongs to a change which has already failed in this run.
     /// 4. A step that waits for the schedule, in a run that the service has started outside it.
     /// 5. A step that can take long, until the run has a long turn.
-    async fn make_pass(&mut self, observation: &Observation, number: u32) -> Result<()> {
+    async fn make_pass(&mut self, observation: &Observation, pass: u32) -> Result<()> {
         for (inbox, step) in due_steps(observation) {
             if self.context.stop.is_cancelled() {
                 break;
@@ -262,14 +262,14 @@ impl Run {
             if step.phase.removes() && observation.server.has_standby {
                 continue;
             }
-            if step.phase == Phase::Remove && !self.may_remove(inbox, number) {
+            if step.phase == Phase::Remove && !self.may_remove(inbox, pass) {
                 continue;
             }
             if find_failure(&self.steps, &step).is_some() {
                 continue;
             }
             if step.phase.waits_for_schedule() && self.started_by == StartedBy::Service {
-                self.repeat_last_failure(&step);
+                self.carry_over_last_failure(&step);
                 continue;
             }
             if can_take_long(&step, inbox) && !self.try_long_turn() {
@@ -288,7 +288,7 @@ impl Run {
         if !self.started_by.waits_for_standbys() {
             // The removals are left to a later run.
             for (_, step) in &removals {
-                self.repeat_last_failure(step);
+                self.carry_over_last_failure(step);
             }
             return Ok(());
         }
@@ -296,6 +296,7 @@ impl Run {
             return Ok(());
         }
 
+        // This is needed even without removals, to clear the stored postponements.
         self.remove_or_postpone(observation, removals).await
     }
 
@@ -357,7 +358,7 @@ impl Run {
     /// Records a removal as postponed. An earlier failure is recorded instead if there is one, so
     /// that the postponement does not hide it.
     fn record_postponed(&mut self, step: Step) {
-        self.repeat_last_failure(&step);
+        self.carry_over_last_failure(&step);
         if find_failure(&self.steps, &step).is_none() {
             self.steps.push(StepRecord {
                 step,
@@ -369,7 +370,7 @@ impl Run {
 
     /// Records the last run's failure of a step that this run does not try, so that its warning
     /// lasts until the next attempt.
-    fn repeat_last_failure(&mut self, step: &Step) {
+    fn carry_over_last_failure(&mut self, step: &Step) {
         if find_failure(&self.steps, step).is_none()
             && let Some(failure) = find_failure(&self.steps_of_last_run, step)
         {
@@ -398,12 +399,12 @@ impl Run {
             return Ok(record.clone());
         }
 
-        let kind = steps::kind(&step.action, inbox);
+        let properties = steps::properties(&step.action, inbox);
         let start = Instant::now();
         let mut retry = None;
         let outcome = match steps::apply(&mut self.session, &step.action, inbox).await {
             Ok(()) => {
-                self.record_success(&step, kind.history).await?;
+                self.record_success(&step, properties.history).await?;
                 StepOutcome::Done
             }
             Err(error) if error.kind == ErrorKind::Unreachable => return Err(error.context(step)),
@@ -411,7 +412,7 @@ impl Run {
             Err(error) => {
                 tracing::debug!(%error, "could not {step}");
                 retry = self
-                    .retry_after_failure(&step, &kind, &error, start.elapsed())
+                    .retry_after_failure(&step, &properties, &error, start.elapsed())
                     .await?;
                 StepOutcome::Failed(error)
             }
@@ -427,13 +428,13 @@ impl Run {
     async fn retry_after_failure(
         &mut self,
         step: &Step,
-        kind: &Kind,
+        properties: &Properties,
         error: &Error,
         took: Duration,
     ) -> Result<Option<Retry>> {
         let now = catalog::server_state(&mut self.session).await?.now;
         let last_run = &self.steps_of_last_run;
-        let retry = backoff::retry_after_failure(step, kind, error, took, last_run, now);
+        let retry = backoff::retry_after_failure(step, properties, error, took, last_run, now);
         Ok(retry)
     }
 
@@ -472,7 +473,7 @@ fn due_steps(observation: &Observation) -> Vec<(&Inbox, Step)> {
 
 /// Whether a step needs a long turn. A removal can scan for `keep_while`.
 fn can_take_long(step: &Step, inbox: &Inbox) -> bool {
-    step.phase == Phase::Remove || steps::kind(&step.action, inbox).reads_whole_days
+    step.phase == Phase::Remove || steps::properties(&step.action, inbox).reads_whole_days
 }
 
 /// Whether a step has failed without a backoff, so that it may be tried again at once.

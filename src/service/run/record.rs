@@ -71,7 +71,8 @@ fn summarize(done: &[DoneStep]) -> Option<String> {
 }
 
 /// Stores each inbox's policy and partitions, and whether the inbox could accept duplicates. It
-/// also grants the inboxes' roles what they need in the schema `inboxd`, and deletes old events.
+/// also grants the inboxes' roles what they need in the schema `inboxd`, deletes old events, and
+/// requests a count of doubled messages for each inbox that was exposed.
 pub(crate) async fn store_observation(
     session: &mut Session,
     context: &Context,

@@ -99,7 +99,7 @@ impl ManagedDatabase {
 
     /// The prefix of the paths of this database's page and API, without a trailing slash. The
     /// database of `DATABASE_URL` is served at the root, so its prefix is empty.
-    pub(super) fn path(&self) -> String {
+    pub(super) fn path_prefix(&self) -> String {
         match self.name() {
             Some(name) => format!("/databases/{name}"),
             None => String::new(),
@@ -141,9 +141,9 @@ impl ManagedDatabase {
         &self,
         command: impl Future<Output = Result<T, E>>,
     ) -> Result<T, E> {
-        let result = self.execute(command).await?;
+        let output = self.execute(command).await?;
         self.snapshots.refresh().await;
-        Ok(result)
+        Ok(output)
     }
 }
 

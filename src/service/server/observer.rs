@@ -166,7 +166,7 @@ impl Observer {
 
         let mut snapshot = match result {
             Ok(Checked { mut snapshot, .. }) => {
-                self.add_problems_of_runs(&mut snapshot);
+                self.add_scheduler_problems(&mut snapshot);
                 snapshot
             }
             Err(error) => mark_unreadable(self.last_snapshot(), &error),
@@ -175,13 +175,14 @@ impl Observer {
         snapshot
     }
 
-    /// Checks health. If maintenance is needed, starts a run and checks again afterwards.
+    /// Checks health. If maintenance is needed, starts a run and checks again afterwards. This
+    /// repeats for as long as the [`Throttle`] allows another run.
     async fn check_and_repair(&mut self, deadline: Instant) -> Result<Checked> {
         let mut result = self.check(deadline).await;
         while self.throttle.try_start(self.reasons_to_run(&result)) {
             // A run that takes too long goes on in the background.
             let _ = timeout_at(deadline - SECOND_CHECK, self.runs.run_to_end()).await;
-            // If there is no time left for another check, the earlier result is reported.
+            // If this check fails or runs out of time, the earlier result is reported.
             if let Ok(checked) = self.check(deadline).await {
                 result = Ok(checked);
             }
@@ -270,12 +271,12 @@ impl Observer {
     }
 
     /// Adds the problems that only the service knows: its runs cannot start, or are overdue.
-    fn add_problems_of_runs(&self, snapshot: &mut Snapshot) {
+    fn add_scheduler_problems(&self, snapshot: &mut Snapshot) {
         if let Some(problem) = self.overdue_problem(snapshot) {
             snapshot.add_problem(problem);
         }
 
-        // A failure during an outage was reported with that outage, and is no news after it.
+        // Skip a failure from before the end of the last outage: that outage was already reported.
         if let Some(failure) = self.runs.failed_start()
             && self.last_outage.is_none_or(|outage| outage < failure.at)
         {
@@ -327,10 +328,10 @@ impl Observer {
 
 /// Runs a health check on the connection of the last one. If that fails, tries a new connection.
 async fn check_or_reconnect(
-    last: Option<Checker>,
+    last_checker: Option<Checker>,
     context: &Context,
 ) -> Result<(Checker, Checked)> {
-    if let Some(mut checker) = last
+    if let Some(mut checker) = last_checker
         && let Ok(checked) = checker.check(context).await
     {
         return Ok((checker, checked));

@@ -76,7 +76,7 @@ impl Rates {
             let now = statistics.get(oid)?;
             Some(growth(before, now))
         };
-        let days: Vec<Statistics> = inbox
+        let growth_of_days: Vec<Statistics> = inbox
             .attached()
             .filter_map(|day| growth_of(&day.oid))
             .collect();
@@ -84,7 +84,7 @@ impl Rates {
         let guard_calls = current_filter_table(inbox)
             .and_then(|table| growth_of(&table.oid))
             .map_or(0, |growth| growth.scans);
-        count_messages(&days, guard_calls)
+        count_messages(&growth_of_days, guard_calls)
     }
 }
 

@@ -16,7 +16,7 @@ use crate::service::{
     postgres::{Event, EventKind, Level, OpenProblem, Session, Store},
 };
 
-/// While the history cannot be written, up to this many changes of health are queued in memory.
+/// While the history cannot be written, this many changes of health are queued, plus the latest.
 const MAX_UNRECORDED: usize = 100;
 
 /// The maximum number of history events that are read and logged after one health check.
@@ -65,17 +65,16 @@ impl Recorder {
             if let Some(event) = &change.event {
                 log_event(event);
             }
-            if change.transition == Transition::Began {
-                open.extend(change.rows);
-            } else {
-                let has_ended =
-                    |known: &OpenProblem| change.rows.iter().any(|row| row.key == known.key);
-                open.retain(|known| !has_ended(known));
+            match change.transition {
+                Transition::Began => open.extend(change.rows),
+                Transition::Ended => {
+                    open.retain(|known| change.rows.iter().all(|ended| ended.key != known.key));
+                }
             }
         }
     }
 
-    /// Writes queued changes to the history, logs new events, and puts the latest in the snapshot.
+    /// Writes queued changes to the history, logs new events, and updates the snapshot's events.
     pub(super) async fn flush(
         &mut self,
         session: &mut Session,

@@ -137,16 +137,16 @@ impl Scheduler {
     /// operator's request ends the wait, because the API never waits for a turn.
     async fn connect_in_turn(&mut self, requests: &mut Vec<Request>) -> Result<Session> {
         let database = &self.context.database;
-        let mut turn = Box::pin(database.wait_for_turn(TurnLength::Short));
+        let mut waiting = Box::pin(database.wait_for_turn(TurnLength::Short));
         while !requests.iter().any(Request::is_from_operator) {
             tokio::select! {
-                turn = &mut turn => return database.connect_in(turn?).await,
+                turn = &mut waiting => return database.connect_with_turn(turn?).await,
                 _ = self.queue.recv_many(requests, ALL_QUEUED) => {}
             }
         }
 
-        // Leave the queue, so that no turn is set aside for this run while it connects.
-        drop(turn);
+        // Stop waiting, so that no turn is set aside for this run while it connects.
+        drop(waiting);
         database.connect_without_turn().await
     }
 

@@ -20,8 +20,8 @@ pub(crate) enum InitMode {
 /// Runs `init` until it succeeds or the service stops. Drops `first_attempt` after the first try,
 /// which lets the scheduler and the health checks begin.
 ///
-/// If the schema `inboxd` exists, `init` is skipped. Otherwise a restart would replace a
-/// dropped inbox with an empty one, or manage an unmanaged inbox again.
+/// `init` is skipped if the schema `inboxd` already exists. Running it at every restart would
+/// replace a dropped inbox with an empty one, or manage an unmanaged inbox again.
 pub(super) async fn init_if_needed(context: &Context, first_attempt: DropGuard) {
     let mut first_attempt = Some(first_attempt);
     let mut set_up = SetUp::default();
@@ -49,12 +49,11 @@ struct SetUp {
 impl SetUp {
     /// Sets up the database if it needs that. A shutdown counts as a success.
     async fn attempt(&mut self, context: &Context) -> Result<()> {
-        let Some(result) = context.stop.run_until_cancelled(is_set_up(context)).await else {
-            return Ok(());
-        };
-        let is_set_up = result?;
-        if !is_set_up {
-            self.is_needed = true;
+        match context.stop.run_until_cancelled(is_set_up(context)).await {
+            None => return Ok(()),
+            Some(Err(error)) => return Err(error),
+            Some(Ok(false)) => self.is_needed = true,
+            Some(Ok(true)) => {}
         }
 
         if self.is_needed {

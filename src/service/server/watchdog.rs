@@ -38,8 +38,7 @@ impl Watchdog {
     }
 }
 
-/// Returns a warning if the last finished run began more than two schedule intervals ago, or if no
-/// run has ever finished.
+/// Returns a warning if [`deadline_for_next_run`] has passed, or if there is no such deadline.
 pub(super) fn overdue_problem(
     snapshot: &Snapshot,
     cron: &Cron,
@@ -60,7 +59,9 @@ pub(super) fn overdue_problem(
     }
 }
 
-/// The time by which another run must have finished. `None` if no run has ever finished.
+/// The time by which another run must have finished: the second scheduled time after the start of
+/// the last finished run, plus [`OVERDUE_GRACE`]. `None` if no run has ever finished, or if the
+/// schedule has no such time.
 fn deadline_for_next_run(snapshot: &Snapshot, cron: &Cron) -> Option<DateTime<Utc>> {
     let last_run = snapshot.last_run.as_ref()?;
     let next = cron.next_after(last_run.started_at)?;

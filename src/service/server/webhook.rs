@@ -85,13 +85,13 @@ impl Receiver {
         i32::from_be_bytes([hash[0] >> 1, hash[1], hash[2], hash[3]])
     }
 
-    async fn post_with_retries(&self, message: &Value) -> reqwest::Result<()> {
-        let post = || self.post(message);
+    async fn post_with_retries(&self, body: &Value) -> reqwest::Result<()> {
+        let post = || self.post(body);
         post.retry(RETRIES).await
     }
 
-    async fn post(&self, message: &Value) -> reqwest::Result<()> {
-        let request = self.client.post(self.url.expose_secret()).json(message);
+    async fn post(&self, body: &Value) -> reqwest::Result<()> {
+        let request = self.client.post(self.url.expose_secret()).json(body);
         request.send().await?.error_for_status()?;
         Ok(())
     }
@@ -121,8 +121,8 @@ impl Webhook {
             return;
         }
 
-        let message = post_body(database, snapshot);
-        tokio::spawn(post_and_remember(log, message, verdict).in_current_span());
+        let body = post_body(database, snapshot);
+        tokio::spawn(post_and_remember(log, body, verdict).in_current_span());
     }
 
     /// Moves the webhook's lock to the health check's new session, if this process has the lock.
@@ -198,10 +198,10 @@ fn chat_text(database: &Database, snapshot: &Snapshot) -> String {
     lines.join("\n")
 }
 
-/// Posts the message, and remembers its verdict if the post succeeds. A failure is only logged:
+/// Posts the body, and remembers its verdict if the post succeeds. A failure is only logged:
 /// the verdict still differs, so a later health check posts again.
-async fn post_and_remember(mut log: OwnedMutexGuard<PostLog>, message: Value, verdict: String) {
-    match log.receiver.post_with_retries(&message).await {
+async fn post_and_remember(mut log: OwnedMutexGuard<PostLog>, body: Value, verdict: String) {
+    match log.receiver.post_with_retries(&body).await {
         Ok(()) => {
             log.posted = verdict;
             log.is_unsaved = true;

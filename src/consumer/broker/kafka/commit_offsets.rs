@@ -1,6 +1,6 @@
 //! Commits Kafka offsets. No commit passes a record that is not acknowledged yet.
 //!
-//! 1. [`store_progress`] feeds the background commit: regularly, at a rebalance and at the end.
+//! 1. [`store_offsets`] feeds the background commit: regularly, at a rebalance and at the end.
 //! 2. [`commit_and_wait`] commits before the first record of a new partition or a truncated log.
 //! 3. [`commit_end_where_missing`] commits when a group that starts at the end gets a partition.
 
@@ -18,10 +18,7 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Passes the positions that have changed since the last call to librdkafka, which commits them in
 /// the background. A failure is only logged, because it can only cause redeliveries.
-pub(super) fn store_progress<C: ConsumerContext>(
-    client: &BaseConsumer<C>,
-    partitions: &Partitions,
-) {
+pub(super) fn store_offsets<C: ConsumerContext>(client: &BaseConsumer<C>, partitions: &Partitions) {
     for (partition, position) in partitions.take_changed_positions() {
         let topic = partition.topic;
         let partition = partition.number;

@@ -28,7 +28,7 @@ pub(super) struct Group {
     /// Whether a partition without a committed position is read from its end.
     starts_at_end: bool,
     /// The text of librdkafka's latest error, saved here because `poll` returns only an error code.
-    reason: Mutex<String>,
+    latest_error_text: Mutex<String>,
 }
 
 impl Group {
@@ -38,14 +38,14 @@ impl Group {
         Self {
             partitions: Partitions::default(),
             starts_at_end: matches!(reset.to_lowercase().as_str(), "latest" | "largest" | "end"),
-            reason: Mutex::default(),
+            latest_error_text: Mutex::default(),
         }
     }
 
     /// Classifies a Kafka error as permanent or transient, or `None` if it only needs logging.
     /// This takes the saved text of the error, so call it once for each error.
     pub(super) fn take_error(&self, error: &KafkaError) -> Option<SourceError> {
-        let reason = mem::take(&mut *lock(&self.reason));
+        let reason = mem::take(&mut *lock(&self.latest_error_text));
         let is_permanent = match error.rdkafka_error_code()? {
             Code::AllBrokersDown | Code::UnknownTopicOrPartition => false,
             // A broken handshake produces the next two codes too, and only the text tells them
@@ -82,7 +82,7 @@ impl Group {
             tracing::warn!(%error, "revoked partitions stay paused");
         }
         // Store the offsets first, because revoking forgets them.
-        commit_offsets::store_progress(client, &self.partitions);
+        commit_offsets::store_offsets(client, &self.partitions);
         self.partitions.revoke(|partition| {
             let found = revoked.find_partition(&partition.topic, partition.number);
             found.is_some()
@@ -93,7 +93,7 @@ impl Group {
 impl ClientContext for Group {
     /// Saves the text of the error for [`Group::take_error`].
     fn error(&self, _: KafkaError, reason: &str) {
-        *lock(&self.reason) = reason.to_owned();
+        *lock(&self.latest_error_text) = reason.to_owned();
     }
 }
 

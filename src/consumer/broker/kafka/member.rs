@@ -33,6 +33,9 @@ const PAUSE_AFTER: Duration = Duration::from_secs(1);
 const POLL_TIMEOUT: Duration = Duration::from_millis(100);
 const LEAVE_TIMEOUT: Duration = Duration::from_secs(5);
 
+/// How often the offsets to commit are passed to librdkafka.
+const STORE_INTERVAL: Duration = Duration::from_millis(100);
+
 /// Further transient errors are dropped while this many have not been read.
 const MAX_UNREAD_ERRORS: usize = 16;
 
@@ -156,7 +159,7 @@ impl Poller {
                 Err(error) => self.report_if_transient(&error)?,
             }
 
-            if stored_at.elapsed() >= POLL_TIMEOUT {
+            if stored_at.elapsed() >= STORE_INTERVAL {
                 self.store_offsets();
                 stored_at = Instant::now();
             }
@@ -166,7 +169,7 @@ impl Poller {
     }
 
     fn store_offsets(&self) {
-        commit_offsets::store_progress(&self.client, &self.client.context().partitions);
+        commit_offsets::store_offsets(&self.client, &self.client.context().partitions);
     }
 
     /// Waits briefly for a record, and copies it out of librdkafka's memory.
@@ -205,7 +208,7 @@ impl Poller {
                 "the log was truncated; the group continues from here"
             );
         }
-        if tracked.place != Place::Later {
+        if tracked.place.begins_segment() {
             let position = lock(&tracked.segment).position();
             if let Err(error) = commit_offsets::commit_and_wait(&self.client, &partition, position)
             {

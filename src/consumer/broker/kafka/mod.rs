@@ -148,8 +148,9 @@ impl KafkaSource {
         // Log only errors: the dead-letter producer would warn about every consumer-only setting.
         config.set("log_level", SYSLOG_ERROR);
         config.set_log_level(RDKafkaLogLevel::Error);
-        // Time out before our own 10-second retry, and leave the message size limit to the broker.
+        // Time out before `ANSWER_TIMEOUT`, after which the consumer retries the dead letter.
         config.set("message.timeout.ms", "9000");
+        // Leave the limit on the size of a message to the broker.
         config.set("message.max.bytes", "100000000");
         config
     }
@@ -236,9 +237,9 @@ impl fmt::Debug for KafkaReceipt {
 }
 
 impl Receipt for KafkaReceipt {
-    /// Only notes the offset. The polling thread commits it once all earlier ones are settled.
+    /// Only notes the offset. The polling thread commits it once all earlier ones are acked.
     async fn ack(self) -> Result<(), BoxError> {
-        lock(&self.record.segment).settle(self.record.message.offset());
+        lock(&self.record.segment).acknowledge(self.record.message.offset());
         Ok(())
     }
 

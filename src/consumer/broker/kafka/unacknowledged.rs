@@ -20,7 +20,7 @@ pub(super) struct Segment {
     earlier: Option<Arc<Mutex<Segment>>>,
     start: i64,
     /// The offsets of the messages that were received but are not acknowledged yet.
-    unsettled: BTreeSet<i64>,
+    unacknowledged: BTreeSet<i64>,
     /// The offset after the last message that was received.
     end: i64,
     /// The offset that was last passed to librdkafka to be committed.
@@ -33,7 +33,7 @@ impl Segment {
         Self {
             earlier,
             start,
-            unsettled: BTreeSet::new(),
+            unacknowledged: BTreeSet::new(),
             end: start,
             stored: None,
             is_revoked: false,
@@ -49,12 +49,12 @@ impl Segment {
                 return position;
             }
         }
-        self.unsettled.first().copied().unwrap_or(self.end)
+        self.unacknowledged.first().copied().unwrap_or(self.end)
     }
 
     /// Marks an offset as acknowledged, so that the position can move past it.
-    pub(super) fn settle(&mut self, offset: i64) {
-        self.unsettled.remove(&offset);
+    pub(super) fn acknowledge(&mut self, offset: i64) {
+        self.unacknowledged.remove(&offset);
     }
 
     pub(super) fn is_revoked(&self) -> bool {
@@ -62,7 +62,7 @@ impl Segment {
     }
 
     fn receive(&mut self, offset: i64) {
-        self.unsettled.insert(offset);
+        self.unacknowledged.insert(offset);
         self.end = offset + 1;
     }
 
@@ -95,6 +95,15 @@ pub(super) enum Place {
     Truncated,
 }
 
+impl Place {
+    pub(super) fn begins_segment(self) -> bool {
+        match self {
+            Self::First | Self::Truncated => true,
+            Self::Later => false,
+        }
+    }
+}
+
 impl Partitions {
     /// Tracks an offset as unacknowledged. The first offset of a partition begins a new segment,
     /// and so does one that shows a truncated log.
@@ -105,7 +114,7 @@ impl Partitions {
             Some(segment) if offset < lock(segment).end => Place::Truncated,
             Some(_) => Place::Later,
         };
-        if place != Place::Later {
+        if place.begins_segment() {
             let segment = Segment::new(offset, partitions.remove(partition));
             partitions.insert(partition.clone(), Arc::new(Mutex::new(segment)));
         }
@@ -170,9 +179,9 @@ mod tests {
         }
         assert_eq!(changes(&partitions), [4]);
 
-        for (settled, committed) in [(5, vec![]), (9, vec![]), (4, vec![6]), (6, vec![10])] {
-            lock(&segment).settle(settled);
-            assert_eq!(changes(&partitions), committed, "after {settled}");
+        for (acked, committed) in [(5, vec![]), (9, vec![]), (4, vec![6]), (6, vec![10])] {
+            lock(&segment).acknowledge(acked);
+            assert_eq!(changes(&partitions), committed, "after {acked}");
         }
     }
 
@@ -185,9 +194,9 @@ mod tests {
         let new = partitions.receive(&orders(), 7);
         assert_eq!(new.place, Place::Truncated);
 
-        lock(&new.segment).settle(7);
-        assert_eq!(changes(&partitions), [5], "5 is not settled");
-        lock(&old.segment).settle(5);
+        lock(&new.segment).acknowledge(7);
+        assert_eq!(changes(&partitions), [5], "5 is not acknowledged");
+        lock(&old.segment).acknowledge(5);
         assert_eq!(changes(&partitions), [8]);
     }
 }

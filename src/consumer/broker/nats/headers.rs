@@ -53,7 +53,8 @@ pub(super) fn for_dead_letter(
     Ok(headers)
 }
 
-/// Lists the headers of a message. Those of a replayed dead letter get their original names back.
+/// Lists the headers of a message. Those of a replayed dead letter get their original names back,
+/// and the `Nats-Msg-Id` that [`for_dead_letter`] has added is left out.
 fn restore_headers(headers: &HeaderMap) -> Vec<(String, Vec<u8>)> {
     let mut restored = Vec::new();
     let mut originals = Vec::new();
@@ -71,7 +72,8 @@ fn restore_headers(headers: &HeaderMap) -> Vec<(String, Vec<u8>)> {
         }
     }
 
-    // Add the original headers last, so a replayed dead letter keeps its original `Nats-Msg-Id`.
+    // `Delivery::header` returns the last header of a name. Add the original headers last, so that
+    // a replayed dead letter keeps its original `Nats-Msg-Id`.
     restored.extend(originals);
     restored
 }

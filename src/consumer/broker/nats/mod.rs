@@ -172,7 +172,7 @@ impl NatsSource {
             ConsumerInfoErrorKind::NotFound | ConsumerInfoErrorKind::InvalidName => {
                 SourceError::permanent(format!("the stream has no consumer {name:?}; create it"))
             }
-            // The request has failed, which may pass.
+            // The request has failed, which may be temporary.
             _ => error.into(),
         })?;
 
@@ -199,7 +199,7 @@ impl NatsSource {
             GetStreamByNameErrorKind::NotFound | GetStreamByNameErrorKind::InvalidSubject => {
                 self.subject_error("belongs to no stream; correct it, or create a stream for it")
             }
-            // The request has failed, which may pass.
+            // The request has failed, which may be temporary.
             _ => error.into(),
         })?;
 
@@ -260,8 +260,8 @@ impl Source for NatsSource {
         }
 
         let receipt = NatsReceipt {
-            number: fetched.number,
-            sequence: fetched.message.sequence,
+            consumer_sequence: fetched.consumer_sequence,
+            stream_sequence: fetched.message.sequence,
             link: Arc::clone(&subscription.link),
         };
         let delivery = headers::to_delivery(fetched.message, &subscription.link.stream_id);
@@ -277,25 +277,24 @@ impl Source for NatsSource {
 
 /// Acknowledges or dead-letters one JetStream message.
 pub struct NatsReceipt {
-    /// The consumer sequence number. `None` for a message that was read directly from the stream.
-    number: Option<u64>,
-    /// The stream sequence number.
-    sequence: u64,
+    /// `None` for a message that was read directly from the stream.
+    consumer_sequence: Option<u64>,
+    stream_sequence: u64,
     link: Arc<Link>,
 }
 
 impl fmt::Debug for NatsReceipt {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("NatsReceipt")
-            .field("sequence", &self.sequence)
+            .field("sequence", &self.stream_sequence)
             .finish_non_exhaustive()
     }
 }
 
 impl Receipt for NatsReceipt {
     async fn ack(self) -> Result<(), BoxError> {
-        match self.number {
-            Some(number) => self.link.outstanding.ack(number).await,
+        match self.consumer_sequence {
+            Some(consumer_sequence) => self.link.outstanding.ack(consumer_sequence).await,
             // A message read directly from the stream has no ack. Its redelivery is acknowledged.
             None => Ok(()),
         }
@@ -308,7 +307,10 @@ impl Receipt for NatsReceipt {
     ) -> Result<(), BoxError> {
         let link = &self.link;
         // The id is the same in every attempt, so NATS drops a dead letter that is sent twice.
-        let id = format!("{}:{}:{}", link.stream_id, link.consumer, self.sequence);
+        let id = format!(
+            "{}:{}:{}",
+            link.stream_id, link.consumer, self.stream_sequence
+        );
         let headers = headers::for_dead_letter(delivery, extra_headers, &id)?;
         let subject = link.dead_letter_subject.clone();
         let payload = delivery.payload.clone().into();

@@ -16,7 +16,7 @@ pub(super) struct Order {
     /// All messages up to this stream sequence number were passed to the consumer or acknowledged.
     passed_up_to: u64,
     /// The consumer sequence number of the latest delivery. A jump in it reveals missed deliveries.
-    latest_number: u64,
+    latest_consumer_sequence: u64,
     /// Whether messages after `passed_up_to` may have gone to another process or connection.
     has_gap: bool,
     /// A delivery that waits while the missed messages before it are read from the stream.
@@ -38,7 +38,7 @@ impl Order {
             consumer,
             stored,
             passed_up_to,
-            latest_number: 0,
+            latest_consumer_sequence: 0,
             has_gap: false,
             held_back: None,
         })
@@ -51,24 +51,24 @@ impl Order {
             None => self.pull(puller).await?,
         };
 
-        let sequence = fetched.message.sequence;
+        let stream_sequence = fetched.message.sequence;
         // Return a missed message first, and hold the delivery back for the next call.
         if self.has_gap
             && let Some(message) = self
                 .stored
-                .first_in(self.passed_up_to + 1..sequence)
+                .first_in(self.passed_up_to + 1..stream_sequence)
                 .await?
         {
             self.passed_up_to = message.sequence;
             self.held_back = Some(fetched);
             return Ok(Fetched {
                 message,
-                number: None,
+                consumer_sequence: None,
                 is_redelivery: true,
             });
         }
 
-        self.passed_up_to = self.passed_up_to.max(sequence);
+        self.passed_up_to = self.passed_up_to.max(stream_sequence);
         // A redelivery does not close the gap: later messages may have gone to another process.
         if !fetched.is_redelivery {
             self.has_gap = false;
@@ -80,7 +80,7 @@ impl Order {
     async fn pull(&mut self, puller: &mut Puller) -> Result<Fetched, SourceError> {
         let fetched = puller.next().await?;
         // The server numbers its deliveries without gaps, so a jump means that some went elsewhere.
-        if fetched.number != Some(self.latest_number + 1) {
+        if fetched.consumer_sequence != Some(self.latest_consumer_sequence + 1) {
             self.has_gap = true;
             if fetched.message.sequence > self.passed_up_to + 1 {
                 // Acknowledged messages need not be read from the stream.
@@ -93,8 +93,8 @@ impl Order {
         if fetched.is_redelivery {
             self.has_gap = true;
         }
-        if let Some(number) = fetched.number {
-            self.latest_number = number;
+        if let Some(consumer_sequence) = fetched.consumer_sequence {
+            self.latest_consumer_sequence = consumer_sequence;
         }
         Ok(fetched)
     }

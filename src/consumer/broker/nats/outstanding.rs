@@ -85,7 +85,8 @@ impl Outstanding {
         }
     }
 
-    /// Returns how many messages to pull next, after a short wait if there is little room.
+    /// Returns how many messages to pull next, after a short wait if there is little room. The
+    /// result is 0 if the prefetch is still full after that wait.
     pub(super) async fn wait_for_room(&self) -> usize {
         if self.room() < self.usual_request_size() {
             let _ = timeout(ROOM_TIMEOUT, self.has_room.notified()).await;

@@ -40,8 +40,8 @@ const KEEP_ALIVES_PER_ACK_WAIT: u32 = 3;
 
 pub(super) struct Fetched {
     pub(super) message: StreamMessage,
-    /// JetStream's consumer sequence number. `None` for a message read directly from the stream.
-    pub(super) number: Option<u64>,
+    /// The server's number for this delivery. `None` for a message read directly from the stream.
+    pub(super) consumer_sequence: Option<u64>,
     pub(super) is_redelivery: bool,
 }
 
@@ -60,7 +60,7 @@ impl Puller {
         demand: Demand,
     ) -> Result<Self, BoxError> {
         let client = context.client();
-        let connects = count_connects(&client);
+        let connects_at_start = count_connects(&client);
         let reply_subject = Subject::from(client.new_inbox());
         let subscriber = client.subscribe(reply_subject.clone()).await?;
 
@@ -73,8 +73,8 @@ impl Puller {
             subscriber,
             outstanding: Arc::clone(&outstanding),
             messages: sender,
-            latest_number: 0,
-            connects,
+            latest_consumer_sequence: 0,
+            connects_at_start,
         };
         Ok(Self {
             outstanding,
@@ -83,6 +83,7 @@ impl Puller {
         })
     }
 
+    /// Waits for the next message. Fails with the error that has ended the task, if there was one.
     pub(super) async fn next(&mut self) -> Result<Fetched, BoxError> {
         self.messages.recv().await.ok_or("not connected")?
     }
@@ -106,9 +107,9 @@ struct Task {
     outstanding: Arc<Outstanding>,
     messages: mpsc::UnboundedSender<Result<Fetched, BoxError>>,
     /// The consumer sequence number of the last message.
-    latest_number: u64,
+    latest_consumer_sequence: u64,
     /// How often the client had connected at the start. It reconnects without reporting an error.
-    connects: u64,
+    connects_at_start: u64,
 }
 
 impl Task {
@@ -136,7 +137,7 @@ impl Task {
     async fn pull_batch(&mut self) -> Result<(), BoxError> {
         let client = &self.outstanding.client;
         // The client reconnects silently, and deliveries may have been lost in between.
-        let has_reconnected = count_connects(client) != self.connects;
+        let has_reconnected = count_connects(client) != self.connects_at_start;
         if has_reconnected || client.connection_state() != State::Connected {
             return Err("the connection is lost".into());
         }
@@ -194,8 +195,9 @@ impl Task {
             if let Some(StatusCode::TIMEOUT | StatusCode::NOT_FOUND) = message.status {
                 break;
             }
+            // The status 503, "no responders", comes without a description.
             match message.description.as_deref().unwrap_or("no responders") {
-                // The request is full. Before the first message, it means that this one never fits.
+                // The request is full. If even its first message is too large, that is an error.
                 "Message Size Exceeds MaxBytes" if received > 0 => break,
                 // Since NATS 2.10, this follows the last message of the previous request.
                 "Batch Completed" => {}
@@ -216,16 +218,17 @@ impl Task {
             context: self.context.clone(),
         };
         let info = message.info()?;
-        let number = info.consumer_sequence;
+        let consumer_sequence = info.consumer_sequence;
         // A consumer's sequence numbers only grow, even for redeliveries.
-        if number <= self.latest_number {
+        if consumer_sequence <= self.latest_consumer_sequence {
             return Err("the consumer was reset or created again".into());
         }
-        self.latest_number = number;
-        self.outstanding.add(number, reply, message.payload.len());
+        self.latest_consumer_sequence = consumer_sequence;
+        self.outstanding
+            .add(consumer_sequence, reply, message.payload.len());
 
         let fetched = Fetched {
-            number: Some(number),
+            consumer_sequence: Some(consumer_sequence),
             is_redelivery: info.delivered > 1,
             message: StreamMessage {
                 sequence: info.stream_sequence,

@@ -44,6 +44,7 @@ impl Address {
         if self.uri.parse::<AMQPUri>().is_err() {
             return Err("the URI is not valid; write amqp://user:password@host:5672/%2f".into());
         }
+        // AMQP limits the name of a queue to 255 bytes.
         ShortString::try_new(&self.queue)?;
         ShortString::try_new(&self.dead_letter_queue)?;
         Ok(())
@@ -147,8 +148,8 @@ impl Link {
         }
     }
 
-    /// Returns the unacknowledged messages to the queue. A broken connection has done that already,
-    /// so errors are ignored.
+    /// Closes the consuming connection, which returns the unacknowledged messages to the queue. A
+    /// broken connection has done that already, so errors are ignored.
     pub(super) async fn close(&self) {
         let _ = self.channel.close(SUCCESS, NO_REPLY_TEXT.into()).await;
         let _ = self.connection.close(SUCCESS, NO_REPLY_TEXT.into()).await;

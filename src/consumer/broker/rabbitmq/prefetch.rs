@@ -31,7 +31,7 @@ pub(super) struct Prefetch {
     /// again for those same messages could go on for ever.
     has_shrunk: bool,
     /// How many more messages are fetched one at a time, to get past one that cannot be parsed.
-    to_search: usize,
+    messages_to_search: usize,
     /// How many connections in a row have failed to parse their only message.
     parse_failures: u32,
 }
@@ -45,7 +45,7 @@ impl Prefetch {
     /// one that crashed the last run. An ordered consumer needs a constant prefetch and gets all of
     /// it, except during the search for a message that cannot be parsed.
     pub(super) fn reset_for_connection(&mut self, demand: Demand) {
-        let is_constant = demand.is_ordered && self.to_search == 0;
+        let is_constant = demand.is_ordered && self.messages_to_search == 0;
         self.window = if is_constant { demand.prefetch } else { 1 };
         self.demand = demand;
         self.has_shrunk = false;
@@ -62,7 +62,7 @@ impl Prefetch {
     /// Begins or continues the search for a message that cannot be parsed.
     pub(super) fn record_parse_failure(&mut self) {
         // The message can be anywhere in a full prefetch, so fetch that many and one more singly.
-        self.to_search = self.demand.prefetch.saturating_add(1);
+        self.messages_to_search = self.demand.prefetch.saturating_add(1);
         // Only with a window of 1 does the failure point to the first message of the queue.
         if self.window == 1 {
             self.parse_failures += 1;
@@ -80,16 +80,16 @@ impl Prefetch {
             Some(average) => Some(average - average / AVERAGE_OVER + bytes / AVERAGE_OVER),
             None => Some(bytes),
         };
-        self.to_search = self.to_search.saturating_sub(1);
+        self.messages_to_search = self.messages_to_search.saturating_sub(1);
         self.parse_failures = 0;
     }
 
-    /// Returns a window that is worth a new subscription. Small differences are ignored, because
-    /// each change returns the prefetched messages.
+    /// Returns a window that is worth a new subscription, or `None` to keep the current one. Small
+    /// differences are ignored, because each change requeues the prefetched messages.
     pub(super) fn better_window(&self, message: &AmqpMessage) -> Option<usize> {
         let fitting = self.fitting_window();
         // The search for an unparsable message needs the window to stay at 1.
-        if self.to_search > 0 || fitting == self.window {
+        if self.messages_to_search > 0 || fitting == self.window {
             return None;
         }
 
@@ -105,7 +105,8 @@ impl Prefetch {
         is_worthwhile.then_some(fitting)
     }
 
-    /// The number of messages of the average size that the consumer's limits allow.
+    /// The number of messages of the average size that the consumer's limits allow. An ordered
+    /// consumer always gets the full prefetch.
     fn fitting_window(&self) -> usize {
         // A changing prefetch would let a quorum queue reorder the returned messages.
         if self.demand.is_ordered {

@@ -149,8 +149,10 @@ fn to_bytes(scalar: &AMQPValue) -> Vec<u8> {
     text.into_bytes()
 }
 
-/// Copies a message's properties, except its delivery count, `expiration` (the copy would expire),
-/// `user-id` (RabbitMQ would refuse it), and `CC` and `BCC` (they would route it to other queues).
+/// Builds the properties for a copy of a message. The copy is always persistent. It keeps only the
+/// text properties, the id, the timestamp and the headers that [`headers_for_copy`] selects.
+///
+/// It must not keep `expiration` (the copy would expire) or `user-id` (RabbitMQ would refuse it).
 pub(super) fn for_copy(
     original: &BasicProperties,
     extra_headers: &[(&str, String)],

@@ -57,8 +57,8 @@ pub(super) async fn plan_locked_statements(
         });
     }
 
-    // The server may refuse a statement in `properties`. All other statements must succeed.
-    let mut properties = Vec::new();
+    // These run last, and the server may refuse any of them. All other statements must succeed.
+    let mut skippable = Vec::new();
     let mut statements = vec![
         detach_only_day_sql(parent, day),
         triggers::drop_from_day_sql(&day.name),
@@ -71,15 +71,15 @@ pub(super) async fn plan_locked_statements(
             &index.from,
             &Identifier(in_transit.clone()),
         ));
-        properties.push(rename_index_sql(&table.sibling(in_transit), &index.to));
+        skippable.push(rename_index_sql(&table.sibling(in_transit), &index.to));
     }
     statements.extend(replace_parent_sql(table, &day.name));
 
-    properties.extend(catalog_sql(&preparation.statements));
-    properties.extend(catalog_sql(&definitions.properties));
-    properties.extend(replace_storage_parameters_sql(table, expected));
-    properties.extend(set_recorded_parts_sql(table, expected));
-    statements.extend(properties.iter().map(skip_if_refused_sql));
+    skippable.extend(catalog_sql(&preparation.statements));
+    skippable.extend(catalog_sql(&definitions.properties));
+    skippable.extend(replace_storage_parameters_sql(table, expected));
+    skippable.extend(set_recorded_parts_sql(table, expected));
+    statements.extend(skippable.iter().map(skip_if_refused_sql));
     Ok(statements)
 }
 
@@ -101,7 +101,8 @@ fn rename_index_sql(index: &QualifiedName, name: &Identifier) -> Sql {
     sql!("alter index {index} rename to {name}", index, name)
 }
 
-/// Drops the parent, and gives its name and its sequences to the day.
+/// Drops the parent, and gives its name and its sequences to the day. The day loses its grants and
+/// the column `inbox_day`.
 fn replace_parent_sql(table: &QualifiedName, day: &QualifiedName) -> Vec<Sql> {
     let in_transit = table.sibling(IN_TRANSIT);
     vec![
@@ -137,7 +138,8 @@ fn replace_storage_parameters_sql(table: &QualifiedName, expected: &Expected) ->
     vec![sql!("alter table {table} {changes}", table, changes)]
 }
 
-/// Sets the parts that only an ordinary table can have, and that need no new index.
+/// Sets the parts that only an ordinary table can have, and that need no new index. It first resets
+/// the day's `cluster on` and replica identity, because their defaults have no part.
 fn set_recorded_parts_sql(table: &QualifiedName, expected: &Expected) -> Vec<Sql> {
     let mut statements = vec![sql!(
         "alter table {table} set without cluster, replica identity default",

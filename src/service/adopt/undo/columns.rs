@@ -110,14 +110,15 @@ fn is_word_character(character: char) -> bool {
 /// Whether a name at this place is a column. It could also be a type, a function, a collation, an
 /// operator class or a parameter. PostgreSQL prints the keywords of expressions in capitals.
 fn is_column_position(before: &str, after: &str) -> bool {
+    // These introduce a type, a qualified name, an index method, a collation or a field of a date.
     let introducers = ["::", ".", "USING ", "COLLATE ", "EXTRACT("];
     // A name that directly follows an operand is an operator class or part of a type name.
     let follows_operand = before.strip_suffix(' ').is_some_and(|previous| {
         previous.ends_with(|last| matches!(last, 'a'..='z' | '0'..='9' | '_' | '"' | ')'))
     });
-    !follows_operand
-        && !introducers.iter().any(|text| before.ends_with(text))
-        && !after.starts_with(['(', '.', '='])
+    let follows_introducer = introducers.iter().any(|text| before.ends_with(text));
+    let is_function_schema_or_parameter = after.starts_with(['(', '.', '=']);
+    !follows_operand && !follows_introducer && !is_function_schema_or_parameter
 }
 
 #[cfg(test)]

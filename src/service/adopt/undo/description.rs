@@ -107,7 +107,7 @@ pub(super) enum Kind {
     SecurityLabel,
     #[strum(to_string = "the extension of")]
     Extension,
-    /// An object that ends with the column `inbox_day`.
+    /// An object that is dropped with the column `inbox_day`.
     #[strum(to_string = "the")]
     UseOfDay,
 }
@@ -164,7 +164,7 @@ impl Kind {
     }
 
     /// Whether an adoption gives such parts to the inbox, where migrations can change them. It
-    /// records the others.
+    /// records the others, and also the plain indexes.
     pub(super) fn follows_to_inbox(self) -> bool {
         match self {
             Self::Owner
@@ -207,7 +207,7 @@ impl Kind {
         }
     }
 
-    /// Whether such a part has the name of an index, and ends with that index.
+    /// Whether such a part has the name of an index, and is dropped with that index.
     fn is_named_after_index(self) -> bool {
         matches!(
             self,

@@ -65,11 +65,11 @@ impl Expected {
             None => (keys_of_day(&day, &partition.name, &parent.name), Vec::new()),
         };
         // A run sets the identity `full` if the inbox is published under its own name.
-        let is_published = parent
+        let is_published_via_root = parent
             .publications
             .iter()
             .any(|publication| publication.is_via_root);
-        let full_set_by = if is_recorded && is_published {
+        let full_set_by = if is_recorded && is_published_via_root {
             FullSetBy::Run
         } else {
             FullSetBy::User
@@ -154,12 +154,16 @@ fn merge_descriptions(
 }
 
 /// The keys for an inbox without a record: `inbox_2027_03_01_pkey` becomes `inbox_pkey`.
-fn keys_of_day(day: &Description, day_name: &QualifiedName, inbox: &QualifiedName) -> Description {
+fn keys_of_day(
+    day: &Description,
+    day_name: &QualifiedName,
+    inbox_name: &QualifiedName,
+) -> Description {
     let mut keys = Description::default();
     for mut key in day.of_kind(Kind::Key).cloned() {
         if let Some(suffix) = key.name.strip_prefix(&day_name.name) {
             let room = MAX_NAME_BYTES - suffix.len();
-            let prefix = &inbox.name[..inbox.name.floor_char_boundary(room)];
+            let prefix = &inbox_name.name[..inbox_name.name.floor_char_boundary(room)];
             key.name = format!("{prefix}{suffix}");
         }
         keys.set(key);

@@ -163,7 +163,7 @@ impl Comparison {
         sql!(
             sql_file!("adopt/compare"),
             table = table_oid.to_string(),
-            description = self.description.0,
+            description = self.description.as_literal(),
             expected = Sql::json(expected),
             condition,
         )

@@ -110,11 +110,11 @@ pub(super) fn plan_renames(table: &Description, day: &Description) -> Vec<Rename
 
     let mut renames = Vec::new();
     for key in wanted {
-        let same_name_too = unmatched.iter().position(|own| *own == key);
+        let identical = unmatched.iter().position(|own| *own == key);
         let same_definition = unmatched
             .iter()
             .position(|own| own.definition == key.definition);
-        if let Some(position) = same_name_too.or(same_definition) {
+        if let Some(position) = identical.or(same_definition) {
             renames.push(Rename {
                 from: unmatched.remove(position).name.clone(),
                 to: key.name.clone(),
@@ -134,13 +134,13 @@ fn comparable_definitions<'a>(
     keys: &'a [Part],
     table: &'a Description,
 ) -> Vec<(&'a str, Option<&'a str>)> {
-    let mut forms = Vec::new();
+    let mut definitions = Vec::new();
     for key in keys {
         let tablespace = table.definition(Kind::IndexTablespace, &key.name);
-        forms.push((key.definition.as_str(), tablespace));
+        definitions.push((key.definition.as_str(), tablespace));
     }
-    forms.sort();
-    forms
+    definitions.sort();
+    definitions
 }
 
 /// The definition of a key's index, from `USING` on.

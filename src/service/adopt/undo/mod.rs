@@ -79,6 +79,7 @@ impl Undo {
         let table = catalog::table(session, &self.name).await?;
         let mut report = Report::default();
         report.add(refusals::check_can_be_undone(&table));
+        // A table without a guard has no days, so the checks below do not apply to it.
         if !table.is_guarded() || !report.is_ready() {
             return Ok(report);
         }
@@ -173,7 +174,7 @@ impl Undo {
                 give_back::drop_guard(session, &table).await;
                 Ok(undone)
             }
-            Err(error) => Err(self.add_resume_and_cancel_hint(error)),
+            Err(error) => Err(self.explain_resume_and_cancel(error)),
         }
     }
 
@@ -195,7 +196,7 @@ impl Undo {
     }
 
     /// Adds the commands that resume and cancel the undo to an error that leaves the inbox pinned.
-    fn add_resume_and_cancel_hint(&self, mut error: Error) -> Error {
+    fn explain_resume_and_cancel(&self, mut error: Error) -> Error {
         let resume = commands::resume(self);
         let remedy = match error.kind {
             ErrorKind::TableDiffers => {

@@ -78,7 +78,7 @@ pub(super) async fn move_all_rows(
     progress: &impl Fn(&str),
 ) -> Result<()> {
     // Without a guard there is no pinned day to move to, and `pin::other_days` lists no day.
-    let Some(state) = &inbox.guard else {
+    let Some(guard) = &inbox.guard else {
         return Ok(());
     };
     if !has_rows(session, &inbox.parent, &day.name).await? {
@@ -86,7 +86,7 @@ pub(super) async fn move_all_rows(
     }
 
     progress(&format!("move the rows of {}", day.name));
-    let mut mover = Mover::new(inbox, state, day);
+    let mut mover = Mover::new(inbox, guard, day);
     loop {
         for leaf in read_leaves(session, day).await? {
             mover.move_rows_of_leaf(session, &leaf, progress).await?;
@@ -117,7 +117,7 @@ async fn read_leaves(session: &mut Session, day: &Partition) -> Result<Vec<Leaf>
 
 struct Mover<'a> {
     inbox: &'a Inbox,
-    state: &'a GuardState,
+    guard: &'a GuardState,
     day: &'a Partition,
     /// The most rows that the next batch moves.
     batch_rows: u32,
@@ -127,10 +127,10 @@ struct Mover<'a> {
 }
 
 impl<'a> Mover<'a> {
-    fn new(inbox: &'a Inbox, state: &'a GuardState, day: &'a Partition) -> Self {
+    fn new(inbox: &'a Inbox, guard: &'a GuardState, day: &'a Partition) -> Self {
         Self {
             inbox,
-            state,
+            guard,
             day,
             // The time for a row is not known yet. `next_batch_rows` lets the batches grow.
             batch_rows: 1,
@@ -169,8 +169,8 @@ impl<'a> Mover<'a> {
         format!("  {rows} moved, {percent} % of {} visited", leaf.name)
     }
 
-    /// Moves some rows between two addresses. Returns the address of the last moved row if more
-    /// rows may follow it. Returns `None` if the range is done, or was skipped because it is busy.
+    /// Moves some rows between two addresses. Returns the address of the last row that it tried to
+    /// move, if more may follow. Returns `None` if the range is done, or was skipped as busy.
     async fn move_batch(
         &mut self,
         session: &mut Session,
@@ -197,10 +197,11 @@ impl<'a> Mover<'a> {
         Ok(batch.last)
     }
 
+    /// The statement that moves one batch from between the two addresses to the pinned day.
     fn batch_sql(&self, leaf: &Leaf, after: Address, before: Address) -> Sql {
         let key = &self.inbox.key;
         let fields = key_sql::fields(key, "stored");
-        let hash = key_sql::hash(key, &fields, self.state.seed);
+        let hash = key_sql::hash(key, &fields, self.guard.seed);
         let columns = &self.inbox.parent.columns;
         let sizes = columns
             .iter()
@@ -215,8 +216,8 @@ impl<'a> Mover<'a> {
             before = before.to_string(),
             limit = self.batch_rows,
             size = Sql::join(sizes, " + "),
-            lock = key_sql::lock(key, &fields, hash),
-            day = self.state.open.first_open,
+            lock = key_sql::lock_id(key, &fields, hash),
+            day = self.guard.open.first_open,
             within = partitions::within_sql(self.day.range, self.inbox),
         )
     }

@@ -26,7 +26,7 @@ pub(super) struct Target<'a> {
 
 impl<'a> Target<'a> {
     /// A partition that keeps its keys, because it may have rows.
-    async fn with_own_keys(
+    async fn with_present_keys(
         session: &mut Session,
         inbox: &Inbox,
         partition: &'a Relation,
@@ -41,12 +41,12 @@ impl<'a> Target<'a> {
     }
 
     /// A partition that gets the keys of the adopted table.
-    async fn with_old_keys(
+    async fn with_original_keys(
         session: &mut Session,
         inbox: &Inbox,
         partition: &'a Relation,
     ) -> Result<Self> {
-        let mut target = Self::with_own_keys(session, inbox, partition).await?;
+        let mut target = Self::with_present_keys(session, inbox, partition).await?;
         target.key_changes = KeyChanges::plan(&target.expected, partition, &inbox.key);
         Ok(target)
     }
@@ -58,6 +58,7 @@ impl<'a> Target<'a> {
         let day = day.with_index_names(&keys::plan_renames(table, &day));
 
         let mut differences = table.differences(&day);
+        // Leave out the differences that the last step removes itself.
         differences.retain(|difference| match difference.kind.treatment() {
             Treatment::Replaced => false,
             Treatment::Added => difference.is_addition(),
@@ -105,13 +106,13 @@ impl<'a> Pin<'a> {
         let fixed_day = if state.is_pinned {
             Some(state.open.first_open)
         } else {
-            day_of_adopted_table(inbox)
+            last_day_of_adopted_table(inbox)
         };
         if let Some(day) = fixed_day {
             let Some(partition) = partition_of(inbox, day) else {
                 return Ok(None);
             };
-            let target = Target::with_own_keys(session, inbox, partition).await?;
+            let target = Target::with_present_keys(session, inbox, partition).await?;
             return Ok(Some(Self { day, target, state }));
         }
 
@@ -133,7 +134,7 @@ impl<'a> Pin<'a> {
             if day > state.open.last_day {
                 break;
             }
-            let target = Target::with_old_keys(session, inbox, partition).await?;
+            let target = Target::with_original_keys(session, inbox, partition).await?;
             let fits = if day == current {
                 target.key_changes.is_empty()
             } else {
@@ -182,14 +183,14 @@ pub(super) async fn likely_target<'a>(
     let Some(newest) = days.max_by_key(|day| day.range()) else {
         return Ok(None);
     };
-    let mut target = Target::with_old_keys(session, inbox, newest).await?;
+    let mut target = Target::with_original_keys(session, inbox, newest).await?;
     target.is_stand_in = true;
     Ok(Some(target))
 }
 
 /// Returns the last day of the adopted table. `None` if that table has expired, or has partitions
 /// of its own.
-fn day_of_adopted_table(inbox: &Inbox) -> Option<Day> {
+fn last_day_of_adopted_table(inbox: &Inbox) -> Option<Day> {
     let mut days = inbox.parent.attached();
     let adopted = days.find(|day| day.is_adopted() && !day.is_partitioned)?;
     adopted.range()?.day()

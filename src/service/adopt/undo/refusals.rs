@@ -66,7 +66,7 @@ pub(super) async fn check_surroundings(
     Ok(findings)
 }
 
-/// Asks for the owner's right to create objects in the table's schema and in that of its days.
+/// Returns a finding if the owner may not create objects in the schema of the table or its days.
 async fn check_create_privileges(session: &mut Session, inbox: &Inbox) -> Result<Vec<Finding>> {
     let table = &inbox.parent;
     let mut findings = Vec::new();
@@ -177,6 +177,11 @@ pub(super) fn check_defects(undo: &Undo, inbox: &Inbox, moves: &Moves) -> Vec<Fi
             | Defect::DefaultPartition(_)
             | Defect::OtherOwner { .. }
             | Defect::UnreadablePolicy => findings.push(explain_defect(defect)),
+            // These are harmless if no row moves. `--accept-moves` accepts the `after` triggers.
+            Defect::AfterTriggers(_)
+            | Defect::ForcedRowSecurity
+            | Defect::BeforeTriggers(_)
+            | Defect::DayConstraints(_) => {}
             // The other defects end with the inbox, or the undo repairs them before it begins.
             _ => {}
         }

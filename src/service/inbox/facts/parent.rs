@@ -86,10 +86,11 @@ impl Parent {
     /// The guard's filter tables, including old ones that are no longer in use.
     pub(crate) fn filters(&self) -> impl Iterator<Item = &Relation> {
         self.guard_relations().filter(|relation| {
-            relation.is_marked()
-                && relation.owner == self.owner.name
-                && !relation.is_sequence()
-                && !relation.is_partitioned
+            // A run drops old filters, so a matching name is not enough.
+            let is_ours = relation.is_marked() && relation.owner == self.owner.name;
+            // The guard's other relations are its sequence and the parent of the filter tables.
+            let is_filter = !relation.is_sequence() && !relation.is_partitioned;
+            is_ours && is_filter
         })
     }
 
@@ -103,6 +104,7 @@ impl Parent {
             .filter(move |table| Some(&table.name) != current.as_ref())
     }
 
+    /// The functions that inboxd has created for this table.
     pub(crate) fn functions(&self) -> impl Iterator<Item = &Function> {
         self.objects.iter().flat_map(|objects| &objects.functions)
     }
@@ -279,7 +281,7 @@ impl Parent {
     }
 
     /// The replica identity that a partition needs, given whether it has an index to identify rows.
-    pub(crate) fn identity_of_day(&self, has_index: bool) -> ReplicaIdentity {
+    pub(crate) fn needed_identity_of_day(&self, has_index: bool) -> ReplicaIdentity {
         match self.needed_identity() {
             ReplicaIdentity::Nothing => ReplicaIdentity::Nothing,
             ReplicaIdentity::Default if has_index => ReplicaIdentity::Default,

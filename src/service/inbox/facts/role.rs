@@ -22,7 +22,8 @@ pub(crate) struct RoleFacts {
 }
 
 impl RoleFacts {
-    /// Whether row-level security lets the role insert at least some rows.
+    /// Whether the role is exempt from row-level security, or a permissive policy lets it insert
+    /// some rows. Restrictive policies are not considered, and can still reject every row.
     pub(crate) fn may_pass_row_security(&self) -> bool {
         !self.is_under_row_security
             || self

@@ -21,6 +21,7 @@ const TRUNCATE: u8 = 32;
 pub(crate) struct Trigger {
     pub(crate) name: Identifier,
     pub(crate) function: QualifiedName,
+    /// The bits of `pg_trigger.tgtype`, such as `ROW | BEFORE | INSERT`.
     kind: u8,
     pub(crate) is_enabled: bool,
     /// Whether the trigger also fires with `session_replication_role = replica`.

@@ -82,19 +82,20 @@ async fn find_statement_blockers(
     waited: Duration,
 ) -> Result<Vec<Blocker>> {
     let min_age = waited / 2;
-    let matches = is_blocking_sql(inbox, waits_for, min_age);
-    let mut blockers = read_locks(session, &matches).await?;
+    let condition = is_blocking_sql(inbox, waits_for, min_age);
+    let mut blockers = read_locks(session, &condition).await?;
     // There is a row for each lock, but a transaction should be named only once.
     blockers.dedup_by(|a, b| a.id == b.id);
     if blockers.iter().all(|blocker| blocker.since.is_some()) {
         return Ok(blockers);
     }
     // The server hides when another role's transaction began, so watch whether it lasts.
-    keep_lasting(session, &matches, blockers, LONG_LOCK.min(min_age)).await
+    keep_lasting(session, &condition, blockers, LONG_LOCK.min(min_age)).await
 }
 
 /// Returns the condition that a lock can block a statement on the inbox. It leaves out the
-/// transactions that are known to be younger than `min_age`.
+/// sessions' transactions that are known to be younger than `min_age`. A prepared transaction has
+/// no pid, and counts at any age.
 fn is_blocking_sql(inbox: &Parent, waits_for: WaitsFor, min_age: Duration) -> Sql {
     let tables: Vec<String> = inbox
         .related_tables
@@ -126,36 +127,36 @@ pub(crate) async fn find_insert_blockers(
     session: &mut Session,
     inboxes: &[&Parent],
 ) -> Result<Vec<Blocker>> {
-    let matches = sql!(
+    let condition = sql!(
         "mode in ('ShareLock', 'ShareRowExclusiveLock', 'ExclusiveLock', 'AccessExclusiveLock')"
     );
-    let mut blockers = read_locks(session, &matches).await?;
+    let mut blockers = read_locks(session, &condition).await?;
     blockers.retain(|blocker| inboxes.iter().any(|inbox| blocker.is_lock_on(inbox)));
-    keep_lasting(session, &matches, blockers, LONG_LOCK).await
+    keep_lasting(session, &condition, blockers, LONG_LOCK).await
 }
 
 /// Watches the blockers for `time`, and returns those whose transactions are still open.
 async fn keep_lasting(
     session: &mut Session,
-    matches: &Sql,
+    condition: &Sql,
     mut blockers: Vec<Blocker>,
     time: Duration,
 ) -> Result<Vec<Blocker>> {
     let start = Instant::now();
     while !blockers.is_empty() && start.elapsed() < time {
         sleep(POLL_INTERVAL).await;
-        let present = read_locks(session, matches).await?;
+        let present = read_locks(session, condition).await?;
         blockers.retain(|blocker| present.iter().any(|other| other.id == blocker.id));
     }
     Ok(blockers)
 }
 
-/// Returns the locks of other transactions that meet the SQL condition `matches`.
-async fn read_locks(session: &mut Session, matches: &Sql) -> Result<Vec<Blocker>> {
+/// Returns the locks of other transactions that meet `condition`.
+async fn read_locks(session: &mut Session, condition: &Sql) -> Result<Vec<Blocker>> {
     let query = sql!(
-        "select array(select to_json(lock) from ({locks}) as lock where {matches})",
+        "select array(select to_json(lock) from ({locks}) as lock where {condition})",
         locks = sql!(sql_file!("catalog/blockers")),
-        matches
+        condition
     );
     session.fetch_value(&Role::Login, query).await
 }

@@ -81,7 +81,7 @@ pub(crate) async fn may_create_in(
 ) -> Result<bool> {
     let query = sql!(
         "select has_schema_privilege({role}, {schema}, 'create')",
-        role = role.0,
+        role = role.as_literal(),
         schema
     );
     session.fetch_value(&Role::Login, query).await
@@ -89,7 +89,7 @@ pub(crate) async fn may_create_in(
 
 /// Fails if one of these consumer roles does not exist.
 pub(crate) async fn require_roles(session: &mut Session, roles: &[Identifier]) -> Result<()> {
-    let names: Vec<&String> = roles.iter().map(|role| &role.0).collect();
+    let names: Vec<&str> = roles.iter().map(Identifier::as_literal).collect();
     let query = sql!(
         "select unnest(array[{names}]::text[]) except select rolname::text from pg_roles",
         names

@@ -37,7 +37,7 @@ impl Writer {
 
 /// Returns the open transactions that write to the tables with these oids.
 pub(crate) async fn writers(session: &mut Session, inboxes: &[u32]) -> Result<Vec<Writer>> {
-    let tables = [("tables", Sql::array(inboxes.to_vec()))];
+    let tables = [("tables", Sql::array_setting(inboxes.to_vec()))];
     session
         .read_catalog(sql_file!("catalog/stalls"), &tables)
         .await

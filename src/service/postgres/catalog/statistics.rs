@@ -33,7 +33,8 @@ pub(crate) struct Statistics {
 }
 
 impl Statistics {
-    /// A number that differs whenever the table was written to or vacuumed.
+    /// A number that differs whenever the table was written to or vacuumed. It must be the same sum
+    /// that `sql/catalog/statistics.sql` compares it with.
     fn change_counter(&self) -> i64 {
         self.inserted + self.deleted + self.dead + self.vacuums
     }
@@ -140,9 +141,9 @@ impl Request {
 
     async fn send(self, session: &mut Session) -> Result<Vec<Statistics>> {
         let inputs = [
-            ("tables", Sql::array(self.tables)),
-            ("changes", Sql::array(self.changes)),
-            ("sizes", Sql::array(self.sizes)),
+            ("tables", Sql::array_setting(self.tables)),
+            ("changes", Sql::array_setting(self.changes)),
+            ("sizes", Sql::array_setting(self.sizes)),
         ];
         session
             .read_catalog(sql_file!("catalog/statistics"), &inputs)

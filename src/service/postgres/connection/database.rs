@@ -69,7 +69,7 @@ impl Database {
             return self.connect_without_turn().await;
         }
         let turn = self.wait_for_turn(TurnLength::Short).await?;
-        self.connect_in(turn).await
+        self.connect_with_turn(turn).await
     }
 
     /// Waits for a turn on the server, and keeps the heartbeat going meanwhile.
@@ -94,7 +94,7 @@ impl Database {
     }
 
     /// Opens a session that keeps `turn` until it ends.
-    pub(crate) async fn connect_in(&self, turn: Turn) -> Result<Session> {
+    pub(crate) async fn connect_with_turn(&self, turn: Turn) -> Result<Session> {
         let mut session = self.connect_without_turn().await?;
         session.turn = Some(turn);
         Ok(session)

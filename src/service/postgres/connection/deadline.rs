@@ -87,7 +87,7 @@ impl Deadline<'_> {
     /// If [`Self::yields_to_migrations`] is set, each check also cancels the statement when a
     /// migration waits for it.
     async fn wait_until_lost(&self) {
-        let is_working = sql!(
+        let yield_or_check_activity = sql!(
             "case when {yields} and exists (
                select from pg_locks as waiting
                where not granted and mode in ('ShareLock', 'ShareRowExclusiveLock', 'ExclusiveLock',
@@ -102,7 +102,8 @@ impl Deadline<'_> {
         while idle_checks < MAX_IDLE_CHECKS && failed_checks < MAX_FAILED_CHECKS {
             sleep(CHECK_INTERVAL).await;
             self.heartbeat.beat();
-            match self.evaluate_on_backend(is_working.clone()).await {
+            let is_working = self.evaluate_on_backend(yield_or_check_activity.clone());
+            match is_working.await {
                 Ok(false) => idle_checks += 1,
                 Err(error) if error.kind == ErrorKind::Unreachable => failed_checks += 1,
                 // Any other error, such as "too many connections", shows that the server is up.
@@ -115,6 +116,8 @@ impl Deadline<'_> {
     }
 
     /// Evaluates a condition on the backend's row in `pg_stat_activity`. False if the row is gone.
+    /// The condition may have an effect, such as `pg_terminate_backend`. Its `case` makes sure that
+    /// the server evaluates it for no other row.
     async fn evaluate_on_backend(&self, condition: Sql) -> Result<bool> {
         // After a failover, another session may have the same pid.
         let query = sql!(

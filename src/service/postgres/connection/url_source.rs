@@ -39,7 +39,8 @@ impl UrlSource {
             variables,
             last_read: Mutex::default(),
         };
-        // This makes the server's name known. The first connection reports any error.
+        // Fill `last_read`, so that the server's name is known before the first connection. That
+        // connection reports any error.
         let _ = file.read();
         Self::File(file)
     }

@@ -80,7 +80,7 @@ fn replace_comment_sql(
         sql_file!("partitions/replace_comment"),
         table,
         table_name = table.quoted(),
-        column = column.map(|column| &column.0),
+        column = column.map(Identifier::as_literal),
         object,
         old,
         new

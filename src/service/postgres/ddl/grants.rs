@@ -71,7 +71,7 @@ pub(crate) fn revoke_all_on_signature_sql(signature: String) -> Sql {
 
 pub(crate) fn revoke_all_on_schema_sql(schema: &Identifier) -> Sql {
     revoke_all_sql(Objects {
-        schema: Some(schema.0.clone()),
+        schema: Some(schema.as_literal().to_owned()),
         ..Objects::default()
     })
 }
@@ -100,7 +100,7 @@ pub(crate) fn grant_to_consumer_sql(inbox: &QualifiedName, role: &Identifier) ->
         inbox,
         role,
         inbox_name = inbox.quoted(),
-        role_name = role.0,
+        role_name = role.as_literal(),
         schema = Identifier(inbox.schema.clone()),
         schema_name = inbox.schema,
     )

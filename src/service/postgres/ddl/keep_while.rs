@@ -14,6 +14,7 @@ use crate::service::{
 /// rows.
 pub(crate) fn validate_sql(table: &QualifiedName, condition: &str) -> Sql {
     // The alias rejects a condition that uses the inbox's name, which would fail on a partition.
+    // The line break ends a `--` comment at the end of the condition.
     let query = format!(
         "select from {} as day where ({condition}\n) limit 0",
         table.quoted()
@@ -63,11 +64,16 @@ pub(crate) async fn needs_compiling(
 }
 
 /// Returns statements that fail if a row of the partition matches `keep_while`, if that is set.
-pub(crate) fn check_sql(inbox: &Inbox, partition: &QualifiedName) -> Vec<Sql> {
-    match inbox.policy().keep_while {
-        Some(_) => vec![fail_if_kept_sql(inbox, partition)],
-        None => Vec::new(),
+pub(crate) fn fail_if_kept_sql(inbox: &Inbox, partition: &QualifiedName) -> Vec<Sql> {
+    if inbox.policy().keep_while.is_none() {
+        return Vec::new();
     }
+    let function = function_name(&inbox.object_names(), &inbox.stored);
+    vec![sql!(
+        "select {function}({partition}::regclass)",
+        function,
+        partition = partition.quoted()
+    )]
 }
 
 /// Returns the name of the `keep_while` function. It contains the inbox's id, so that renaming the
@@ -86,24 +92,14 @@ pub(crate) async fn keeps(
     inbox: &Inbox,
     day: &QualifiedName,
 ) -> Result<bool> {
-    if inbox.policy().keep_while.is_none() {
+    let statements = fail_if_kept_sql(inbox, day);
+    if statements.is_empty() {
         return Ok(false);
     }
-    let statements = vec![fail_if_kept_sql(inbox, day)];
     match session.execute_as(&inbox.parent.owner, statements).await {
         Ok(()) => Ok(false),
         Err(error) if error.kind == ErrorKind::Unreachable => Err(error),
         // The function reports a matching row by raising this error.
         Err(error) => Ok(error.kind == ErrorKind::UnfinishedWork),
     }
-}
-
-/// Returns a statement that fails if a row of the day matches the condition.
-fn fail_if_kept_sql(inbox: &Inbox, day: &QualifiedName) -> Sql {
-    let function = function_name(&inbox.object_names(), &inbox.stored);
-    sql!(
-        "select {function}({day}::regclass)",
-        function,
-        day = day.quoted()
-    )
 }

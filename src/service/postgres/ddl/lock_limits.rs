@@ -48,6 +48,7 @@ pub(crate) fn lock_briefly_sql(table: &QualifiedName, mode: LockMode) -> Vec<Sql
             SHORT_LOCK_TIMEOUT
         ),
         sql!("lock table {table} in {mode} mode", table, mode),
+        // The short timeout is only for the wait above, not for the work under the lock.
         sql!("set local statement_timeout = {LOCK_TIMEOUT}", LOCK_TIMEOUT),
         // Inserts are waiting from here on, so give up quickly on any further lock.
         sql!("set local lock_timeout = '5ms'"),
@@ -88,8 +89,9 @@ pub(crate) fn yield_to_dump_sql(table: &QualifiedName, inbox: &QualifiedName) ->
     )
 }
 
-/// Runs statements that change an inbox's partitions, as its owner. The timeout is long, because
-/// checking `keep_while` or reattaching a partition reads all of that partition's rows.
+/// Runs DDL on an inbox or its partitions as its owner, and waits at most [`lock_timeout`] for each
+/// lock. The statement timeout is long, because checking `keep_while` or reattaching a partition
+/// reads all of that partition's rows.
 pub(crate) async fn execute(session: &mut Session, table: &Parent, mut part: Part) -> Result<()> {
     if let Part::Transaction(statements) = &mut part
         && let Some(first) = citus::before_change_of_days_sql(table)

@@ -42,7 +42,7 @@ pub(crate) fn create_sql(target: &Target, inbox: &Inbox) -> Vec<Sql> {
     // Add the unique key only if the parent lacks it. Otherwise attaching creates it.
     let needs_own_key = inbox.key.find_index(&parent.unique_indexes).is_none();
     if needs_own_key {
-        let add_key = key_sql::constraint(&inbox.key);
+        let add_key = key_sql::add_constraint(&inbox.key);
         statements.push(sql!(
             "alter table {partition} {add_key}",
             partition,
@@ -56,7 +56,7 @@ pub(crate) fn create_sql(target: &Target, inbox: &Inbox) -> Vec<Sql> {
 
     let has_primary_key = parent.unique_indexes.iter().any(|index| index.is_primary)
         || (needs_own_key && !inbox.key.is_nullable());
-    let identity = parent.identity_of_day(has_primary_key);
+    let identity = parent.needed_identity_of_day(has_primary_key);
     if identity != ReplicaIdentity::Default {
         statements.push(alter::replica_identity_sql(partition, identity));
     }
@@ -105,6 +105,7 @@ fn create_table_sql(target: &Target, inbox: &Inbox) -> Vec<Sql> {
 /// Copies an adopted table's extra unique keys to a new partition, unless the parent has them.
 /// `None` if there are none to copy.
 fn copy_other_keys_sql(partition: &QualifiedName, newest: &Relation, inbox: &Inbox) -> Option<Sql> {
+    // The oldest indexes come first. Copy only those that the table had when it became an inbox.
     let indexes: Vec<String> = inbox
         .key
         .other_indexes(newest)

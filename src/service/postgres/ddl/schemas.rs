@@ -13,19 +13,21 @@ use crate::service::{
 const CHOOSE_ANOTHER: &str = "Choose another one with --partition-schema";
 
 #[derive(Deserialize)]
-struct Rights {
+struct Privileges {
     database: Identifier,
     /// Whether the owner may use the schema and create in it. `None` if the schema does not exist.
     owner_may_use: Option<bool>,
+    /// Whether the owner may create a schema in the database.
     owner_may_create: bool,
+    /// Whether the login role may create a schema in the database.
     login_may_create: bool,
 }
 
-async fn read_rights(
+async fn read_privileges(
     session: &mut Session,
     schema: &Identifier,
     owner: &Identifier,
-) -> Result<Rights> {
+) -> Result<Privileges> {
     let query = sql!(
         "select current_database() as database,
            (select has_schema_privilege({owner}, oid, 'create')
@@ -33,8 +35,8 @@ async fn read_rights(
             from pg_namespace where nspname = {schema}) as owner_may_use,
            has_database_privilege({owner}, current_database(), 'create') as owner_may_create,
            has_database_privilege(current_database(), 'create') as login_may_create",
-        owner = owner.0,
-        schema = schema.0,
+        owner = owner.as_literal(),
+        schema = schema.as_literal(),
     );
     session.fetch_one(&Role::Login, query).await
 }
@@ -46,17 +48,17 @@ pub(crate) async fn create_sql(
     schema: &Identifier,
     owner: &Identifier,
 ) -> Result<Option<Script>> {
-    let rights = read_rights(session, schema, owner).await?;
-    let role = match rights.owner_may_use {
+    let privileges = read_privileges(session, schema, owner).await?;
+    let role = match privileges.owner_may_use {
         Some(true) => return Ok(None),
         Some(false) => {
             let message = format!("{owner} may not create objects in the schema {schema}");
             return Err(Error::refused(message, CHOOSE_ANOTHER));
         }
-        None if rights.owner_may_create => Role::Owner(owner.clone()),
-        None if rights.login_may_create => Role::Login,
+        None if privileges.owner_may_create => Role::Owner(owner.clone()),
+        None if privileges.login_may_create => Role::Login,
         None => {
-            let name = rights.database;
+            let name = privileges.database;
             let grant = sql!("grant create on database {name} to {owner}", name, owner);
             let message = format!("{owner} may not create the schema {schema}");
             return Err(Error::refused(message, format!("Run `{grant}`")));
@@ -111,8 +113,8 @@ async fn is_usable(
 ) -> Result<bool> {
     let prefix = inbox.object_names().prefix;
     let schema = Identifier(prefix.schema.clone());
-    let rights = read_rights(session, &schema, &inbox.parent.owner.name).await?;
-    if rights.owner_may_use == Some(false) || planned.contains(&prefix) {
+    let privileges = read_privileges(session, &schema, &inbox.parent.owner.name).await?;
+    if privileges.owner_may_use == Some(false) || planned.contains(&prefix) {
         return Ok(false);
     }
     Ok(find_table_using_names(session, inbox).await?.is_none())

@@ -171,18 +171,21 @@ fn create_and_fill_sql(guard: &Guard, new: &Filter, base: Option<&Filter>) -> Ve
 /// Attaches a filter table to the partitioned table that groups all filters, creating that parent
 /// if needed. If a user's table has the parent's name, the filter stays unattached.
 fn attach_sql(guard: &Guard, number: u32) -> Vec<Sql> {
-    let parent = guard.names.filter_parent();
-    let mut statements = Vec::new();
-    if guard.parent.guard_relation(&parent).is_none() {
-        let options = sql!("partition by list (number)");
-        statements.extend(create_table_sql(&guard.parent, &parent, options));
-    } else if !has_filter_parent(&guard.parent) {
+    let inbox = &guard.parent;
+    let filter_parent = guard.names.filter_parent();
+    let is_name_taken = inbox.guard_relation(&filter_parent).is_some();
+    if is_name_taken && !has_filter_parent(inbox) {
         return Vec::new();
     }
 
+    let mut statements = Vec::new();
+    if !is_name_taken {
+        let options = sql!("partition by list (number)");
+        statements.extend(create_table_sql(inbox, &filter_parent, options));
+    }
     statements.push(sql!(
-        "alter table {parent} attach partition {filter} for values in ({number})",
-        parent,
+        "alter table {filter_parent} attach partition {filter} for values in ({number})",
+        filter_parent,
         filter = guard.names.filter(number),
         number,
     ));
@@ -250,7 +253,7 @@ async fn filter_to_copy(session: &mut Session, guard: &Guard) -> Result<Option<F
         return Ok(None);
     }
 
-    // Each message has a fingerprint of 4 bytes.
+    // An overfull bucket has no row. Each message has a fingerprint of 4 bytes.
     let query = sql!(
         "select count(*) = {buckets} and sum(octet_length(fingerprints)) / 4 + ({new}) <= {room}
          from {filter}",

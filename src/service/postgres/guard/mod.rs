@@ -104,8 +104,9 @@ impl Guard {
         let new_key = key_sql::fields(&self.key, "new");
 
         let hash = key_sql::hash(&self.key, &new_key, state.seed);
-        let lock = key_sql::lock(&self.key, &new_key, sql!("hash"));
+        let lock = key_sql::lock_id(&self.key, &new_key, sql!("hash"));
         let conflict_target = format!("({})", self.key.names().to_sql());
+        // An adopted table that is partitioned has no unique key, so a key may occur twice.
         let has_keyless_day = self.parent.partitions.iter().any(|day| day.is_partitioned);
 
         let filter = state.filter.as_ref();

@@ -3,7 +3,7 @@
 
 #![deny(clippy::wildcard_enum_match_arm)]
 
-mod kind;
+mod properties;
 mod store_policy;
 mod days {
     pub(super) mod analyze;
@@ -37,7 +37,7 @@ use super::{Session, retries};
 use crate::service::{error::Result, inbox::Inbox, plan::Action};
 
 pub(crate) use self::{
-    kind::{History, Kind},
+    properties::{History, Properties},
     repairs::{
         count_doubled::doubled_messages_sql,
         repair_guard::{repair_guard_sql, require_room_for_filter},
@@ -46,39 +46,45 @@ pub(crate) use self::{
 };
 
 /// The properties of a step: its retries, its possible blockers and its event.
-pub(crate) fn kind(action: &Action, inbox: &Inbox) -> Kind {
+pub(crate) fn properties(action: &Action, inbox: &Inbox) -> Properties {
     match action {
-        Action::StorePolicy => store_policy::kind(inbox),
-        Action::Create(_) => create::KIND,
-        Action::Attach(day) => attach::kind(inbox, day),
-        Action::Open(_) => open::KIND,
-        Action::Close { .. } => close::KIND,
-        Action::RemoveFilter { .. } => remove_filter::KIND,
-        Action::Detach(_) => detach::KIND,
+        Action::StorePolicy => store_policy::properties(inbox),
+        Action::Create(_) => create::PROPERTIES,
+        Action::Attach(day) => attach::properties(inbox, day),
+        Action::Open(_) => open::PROPERTIES,
+        Action::Close { .. } => close::PROPERTIES,
+        Action::RemoveFilter { .. } => remove_filter::PROPERTIES,
+        Action::Detach(_) => detach::PROPERTIES,
         Action::Finalize(_) => detach::FINALIZE,
         Action::Drop(_) => drop_or_keep::DROP,
         Action::Keep(_) => drop_or_keep::KEEP,
-        Action::Freeze(_) => freeze::KIND,
-        Action::Analyze(_) => analyze::KIND,
-        Action::SetPrivileges => set_privileges::KIND,
-        Action::Adjust { .. } => adjust::KIND,
-        Action::RepairGuard => repair_guard::KIND,
-        Action::ResetGuard { .. } => reset_guard::KIND,
-        Action::RepairChangeTrigger | Action::RepairCtidCheck => repair_triggers::KIND,
-        Action::RestoreKey(_) => restore_key::KIND,
-        Action::CountDoubled => count_doubled::KIND,
+        Action::Freeze(_) => freeze::PROPERTIES,
+        Action::Analyze(_) => analyze::PROPERTIES,
+        Action::SetPrivileges => set_privileges::PROPERTIES,
+        Action::Adjust { .. } => adjust::PROPERTIES,
+        Action::RepairGuard => repair_guard::PROPERTIES,
+        Action::ResetGuard { .. } => reset_guard::PROPERTIES,
+        Action::RepairChangeTrigger | Action::RepairCtidCheck => repair_triggers::PROPERTIES,
+        Action::RestoreKey(_) => restore_key::PROPERTIES,
+        Action::CountDoubled => count_doubled::PROPERTIES,
     }
 }
 
 /// Applies one step, with the retries of its kind. A step that scans whole days is cancelled if a
 /// migration waits for it, because inserts would queue behind that migration.
 pub(crate) async fn apply(session: &mut Session, action: &Action, inbox: &Inbox) -> Result<()> {
-    let kind = kind(action, inbox);
+    let properties = properties(action, inbox);
     let work = Work { action, inbox };
 
-    session.yields_to_migrations = kind.reads_whole_days;
-    let result =
-        retries::while_busy(session, &work, &inbox.parent, kind.waits_for, kind.retries).await;
+    session.yields_to_migrations = properties.reads_whole_days;
+    let result = retries::while_busy(
+        session,
+        &work,
+        &inbox.parent,
+        properties.waits_for,
+        properties.retries,
+    )
+    .await;
     session.yields_to_migrations = false;
     result
 }

@@ -1,7 +1,7 @@
 //! Step: stores the bookkeeping in the comment on the partition column, or restores the policy from
 //! its copy. It takes no lock that blocks an insert.
 
-use super::{History, Kind};
+use super::{History, Properties};
 use crate::service::{
     error::Result,
     inbox::{Inbox, StoredPolicy},
@@ -11,7 +11,7 @@ use crate::service::{
     },
 };
 
-pub(super) fn kind(inbox: &Inbox) -> Kind {
+pub(super) fn properties(inbox: &Inbox) -> Properties {
     // The stored policy includes bookkeeping, such as removed days. A change to that gets no event.
     let is_same = |old: StoredPolicy| old.policy == *inbox.policy() && old.table == *inbox.name();
     let is_routine = inbox.parent.stored_policy().is_some_and(is_same);
@@ -21,7 +21,7 @@ pub(super) fn kind(inbox: &Inbox) -> Kind {
         History::Policy
     };
 
-    Kind {
+    Properties {
         retries: 1,
         waits_for: WaitsFor::Users,
         reads_whole_days: false,

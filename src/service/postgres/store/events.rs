@@ -125,6 +125,7 @@ impl Event {
 
     /// Returns the `insert` for this event. Append a `where` clause to make it conditional.
     pub(crate) fn insert_sql(&self) -> Sql {
+        // An `at` that was never set is the epoch, which is the default of `DateTime`.
         sql!(
             "insert into inboxd.events (at, {columns})
              select coalesce(nullif(at, 'epoch'), clock_timestamp()), {columns}
@@ -147,6 +148,7 @@ impl Event {
 /// Returns the query for the newest events with an id below `before`. A filter by `inbox` also
 /// keeps the events of the whole database.
 pub(super) fn select_sql(inbox: Option<&QualifiedName>, before: Option<i64>, limit: u32) -> Sql {
+    // Without an `inbox` the comparison is null, so `is not false` keeps every event.
     sql!(
         "select id, at, kind, level, inboxes, description, detail, actor, reason, run
          from inboxd.events

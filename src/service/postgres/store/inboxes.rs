@@ -29,6 +29,7 @@ pub(super) fn select_sql() -> Sql {
 }
 
 /// Returns the query for the last time at which each inbox was known to refuse all duplicates.
+/// `isfinite` leaves out null and `infinity`, which would fail the parsing of the whole result.
 pub(super) fn select_exact_times_sql() -> Sql {
     sql!(
         "select coalesce(json_agg(json_build_array(id, exact_at)), '[]') from inboxd.inboxes
@@ -36,6 +37,7 @@ pub(super) fn select_exact_times_sql() -> Sql {
     )
 }
 
+/// Returns the query for the time since which each inbox's removals have waited for a standby.
 pub(super) fn select_postponements_sql() -> Sql {
     sql!(
         "select coalesce(json_object_agg(id, postponed_since), '{}') from inboxd.inboxes
@@ -81,6 +83,7 @@ pub(crate) fn confirm_exact_sql(ids: Vec<Uuid>, at: DateTime<Utc>) -> Sql {
 
 /// Deletes all that the control tables know about an inbox and its partitions, except history.
 pub(crate) fn delete_sql(name: &QualifiedName) -> Sql {
+    // The key of the exposure must match `problems::exposure_key`.
     sql!(
         "with gone as (delete from inboxd.inboxes where policy ->> 'table' = {name} returning id),
            exposure as (delete from inboxd.problems using gone where key = 'exposure/' || id)

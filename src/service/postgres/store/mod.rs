@@ -113,7 +113,7 @@ impl<'a> Store<'a> {
     }
 
     /// Returns the policies of the inboxes that runs have seen.
-    pub(crate) async fn inboxes(&mut self) -> Result<Vec<StoredPolicy>> {
+    pub(crate) async fn stored_policies(&mut self) -> Result<Vec<StoredPolicy>> {
         let rows: Vec<inboxes::Row> = self.read(inboxes::select_sql()).await?;
         Ok(rows
             .into_iter()
@@ -181,7 +181,7 @@ impl<'a> Store<'a> {
     }
 
     /// The latest runs, newest first, without those that had nothing to do.
-    pub(crate) async fn latest_runs(&mut self, limit: u32) -> Result<Vec<RunRecord>> {
+    pub(crate) async fn latest_runs_with_work(&mut self, limit: u32) -> Result<Vec<RunRecord>> {
         self.read(runs::select_with_work_sql(limit)).await
     }
 
@@ -243,6 +243,7 @@ impl<'a> Store<'a> {
         Ok(rows.pop())
     }
 
+    /// Returns the only value of a query. Unlike [`Self::read`], it fails if that is malformed.
     async fn read_value<T: DeserializeOwned>(&mut self, query: Sql) -> Result<T> {
         self.session.fetch_value(&self.role, query).await
     }

@@ -23,6 +23,8 @@ pub(super) fn select_sql() -> Sql {
 
 /// Records an inbox's partitions. A partition that has vanished keeps its row, to be reported.
 pub(crate) fn save_sql(inbox: &Inbox, now: DateTime<Utc>) -> Sql {
+    // `names` includes the vanished partitions, so their rows are not deleted. `rows` leaves them
+    // out, so their rows are not overwritten either.
     let names: Vec<String> = inbox
         .partitions
         .iter()

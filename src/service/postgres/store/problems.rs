@@ -78,7 +78,8 @@ pub(crate) fn begin_sql(problems: &[OpenProblem], event: Option<&Event>) -> Sql 
     with_event_sql(insert, event)
 }
 
-/// Closes these problems, and inserts the event if any of them was open.
+/// Closes these problems, and inserts the event if any of them was open. `problems` must not be
+/// empty, because `in ()` is a syntax error.
 pub(crate) fn end_sql(problems: &[OpenProblem], event: Option<&Event>) -> Sql {
     let keys: Vec<&String> = problems.iter().map(|problem| &problem.key).collect();
     let delete = sql!("delete from inboxd.problems where key in ({keys})", keys);

@@ -1,4 +1,4 @@
-//! Creates the control schema, checks its version, and grants the rights on it.
+//! Creates the control schema, checks its version, and grants the privileges on it.
 //!
 //! The schema's version is in its comment, not in a table, so that a schema-only dump keeps it.
 
@@ -55,7 +55,10 @@ impl ControlSchema {
 
     /// Fails if the schema is of a newer or an incompatible version, or is still being restored.
     fn require_usable(&self) -> Result<()> {
-        if self.version > Some(latest_version()) {
+        let is_newer = self
+            .version
+            .is_some_and(|version| version > latest_version());
+        if is_newer {
             return Err(Error::refused(
                 "a newer inboxd has upgraded this database",
                 "Use the newest version",
@@ -151,7 +154,7 @@ fn grant_access_sql(role: &Identifier, access: Access) -> Sql {
     sql!(
         sql_file!("privileges/share_control_schema"),
         role,
-        role_name = role.0,
+        role_name = role.as_literal(),
         privileges = Sql::join(privileges.iter().copied().map(Sql::fixed), ", "),
         last_privilege,
     )

@@ -51,7 +51,8 @@ pub(super) async fn require_authorization(
         Err(error) => return refusal_response(error),
     };
 
-    // The routes about several databases only read, and need no handle.
+    // The routes of a database see only that one in `databases`. The routes about several
+    // databases only read, and need no handle.
     if let [database] = &*databases {
         let mut database = database.clone();
         database.context.audit.actor = actor;

@@ -41,7 +41,7 @@ impl ApiError {
     }
 
     /// The explanation as a sentence for a web page.
-    pub(super) fn sentence(&self) -> String {
+    pub(super) fn detail_as_sentence(&self) -> String {
         let mut text = format!("{}.", self.detail);
         if let Some(first) = text.get_mut(..1) {
             first.make_ascii_uppercase();

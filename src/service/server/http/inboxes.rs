@@ -210,6 +210,7 @@ pub(super) async fn change_policy(
 /// Refuses the settings that the HTTP API may not change.
 fn require_changeable(settings: &Settings) -> ApiResult<()> {
     // keep_while runs as the table's owner, so an HTTP token would allow arbitrary SQL.
+    // An empty keep_while contains no SQL, and is allowed.
     if settings.condition().is_some() {
         return Err(ApiError::invalid(
             "keep_while is SQL: set it with `inboxd policy --keep-while`",

@@ -114,10 +114,10 @@ fn nest_databases(mut root: Router, databases: &Databases, database_routes: Rout
     for database in databases.iter() {
         let only_this = Databases::from([database.clone()]);
         let service = AddExtension::new(database_routes.clone(), only_this);
-        let page = format!("{}/", database.path());
+        let page = format!("{}/", database.path_prefix());
         root = root
             .nest_service(&page, service)
-            .route(&database.path(), get(Redirect::to(&page)));
+            .route(&database.path_prefix(), get(Redirect::to(&page)));
     }
     root
 }

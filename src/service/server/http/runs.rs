@@ -102,7 +102,7 @@ pub(super) struct RunStarted {
 impl RunStarted {
     fn new(database: &Authorized, run: i64) -> Self {
         Self {
-            location: format!("{}/v1/runs/{run}", database.path()),
+            location: format!("{}/v1/runs/{run}", database.path_prefix()),
         }
     }
 }
@@ -132,15 +132,12 @@ pub(super) async fn read_run(
 #[utoipa::path(
     put, path = "/v1/pause", request_body = Pause, responses((status = 200, body = Pause))
 )]
-pub(super) async fn pause(
-    database: Authorized,
-    Body(pause): Body<Pause>,
-) -> ApiResult<Json<Pause>> {
-    let context = database.command_context(None, &pause.reason);
+pub(super) async fn pause(database: Authorized, Body(body): Body<Pause>) -> ApiResult<Json<Pause>> {
+    let context = database.command_context(None, &body.reason);
     database
-        .execute_and_refresh(pause::pause(&context, |_| pause.until))
+        .execute_and_refresh(pause::pause(&context, |_now| body.until))
         .await?;
-    Ok(Json(pause))
+    Ok(Json(body))
 }
 
 /// Resumes maintenance after a pause.

@@ -86,7 +86,7 @@ pub(super) async fn message(
 
     let (status, result) = match messages::find_message(database, Query(query)).await {
         Ok(Json(found)) => (StatusCode::OK, Ok(found.items)),
-        Err(error) => (error.status(), Err(error.sentence())),
+        Err(error) => (error.status(), Err(error.detail_as_sentence())),
     };
     let page = MessagePage {
         frame: &frame,
@@ -97,6 +97,7 @@ pub(super) async fn message(
     render(status, &page)
 }
 
+/// The page that lists the events of one inbox, or of all.
 pub(super) async fn history(database: Authorized, input: Input<EventQuery>) -> ApiResult<Response> {
     let frame = load_frame(&database).await?;
     let page = history_page(&frame, database, input).await;
@@ -149,7 +150,7 @@ fn render_page_or_error(frame: &Frame, page: ApiResult<impl Template>) -> ApiRes
     match page {
         Ok(page) => render(StatusCode::OK, &page),
         Err(error) => {
-            let text = error.sentence();
+            let text = error.detail_as_sentence();
             render(error.status(), &ErrorPage { frame, text })
         }
     }

@@ -29,7 +29,8 @@ const MAX_ERRORS: usize = 3;
     config = "src/service/server/page/askama.toml"
 )]
 pub(crate) struct DatabasesPage {
-    /// Its snapshot has the problems and the inboxes of all databases.
+    /// Its snapshot has the problems and the inboxes of all databases. In place of a database's
+    /// name, it has their number: `3 databases`.
     frame: Frame,
     /// The worst first.
     rows: Vec<Row>,
@@ -75,8 +76,7 @@ impl DatabasesPage {
     }
 
     fn summary(&self) -> String {
-        // On this page, the frame has the number of databases in place of a name: `3 databases`.
-        let all = &self.frame.database;
+        let all = format::count(self.rows.len(), "database");
         let affected = self
             .rows
             .iter()

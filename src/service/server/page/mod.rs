@@ -264,9 +264,9 @@ fn field_label(keys: &[&[String]], index: usize) -> String {
 
 /// Whether the range of a partition includes any part of a day.
 fn overlaps_day(partition: &PartitionView, day: &Day) -> bool {
-    let starts_in_time = partition.from.is_none_or(|from| from < day.end());
-    let lasts_long_enough = partition.to.is_none_or(|to| day.start() < to);
-    starts_in_time && lasts_long_enough
+    let starts_before_day_ends = partition.from.is_none_or(|from| from < day.end());
+    let ends_after_day_starts = partition.to.is_none_or(|to| day.start() < to);
+    starts_before_day_ends && ends_after_day_starts
 }
 
 /// The number of old partitions that the overview leaves out. It never leaves out a partition that
@@ -278,7 +278,7 @@ fn hidden_day_count(inbox: &InboxView) -> usize {
 
     match inbox.partitions.iter().position(|day| !is_past(day)) {
         Some(first_to_show) => surplus.min(first_to_show),
-        // An inbox without a partition for today is not in order, so all of its days are shown.
+        // All partitions are in the past, so today has none. Show every day of such an inbox.
         None => 0,
     }
 }

@@ -14,13 +14,13 @@ const CHART_HEIGHT: f64 = 18.0;
 const CHART_BASELINE: f64 = 20.0;
 
 /// Returns the SVG points of a chart of messages per minute, the oldest at the left.
-pub(super) fn polyline(minutes: &[u64]) -> String {
+pub(super) fn polyline(per_minute: &[u64]) -> String {
     // Both are divisors, so neither may be 0.
-    let highest = minutes.iter().max().copied().unwrap_or_default().max(1);
-    let segments = minutes.len().saturating_sub(1).max(1);
+    let highest = per_minute.iter().max().copied().unwrap_or_default().max(1);
+    let segments = per_minute.len().saturating_sub(1).max(1);
 
     let mut points = Vec::new();
-    for (index, &messages) in minutes.iter().enumerate() {
+    for (index, &messages) in per_minute.iter().enumerate() {
         let x = CHART_WIDTH * index as f64 / segments as f64;
         let y = CHART_BASELINE - CHART_HEIGHT * messages as f64 / highest as f64;
         points.push(format!("{x:.1},{y:.1}"));

@@ -84,7 +84,7 @@ pub(super) fn read(
     let written = parse_url(url.trim()).ok_or(SYNTAX)?;
     // PostgreSQL's protocol ends a string at a NUL, so no value can contain one.
     let has_nul = written.iter().any(|(_, value)| value.contains('\0'));
-    if has_nul || may_reveal_password(url, &written) {
+    if has_nul || error_could_leak_password(url, &written) {
         return Err(SYNTAX.into());
     }
 
@@ -99,14 +99,14 @@ pub(super) fn read(
     for (key, value) in &parameters {
         check_support(key, value)?;
     }
-    if may_log_password(&parameters) {
+    if log_could_leak_password(&parameters) {
         return Err(SYNTAX.into());
     }
     Ok(parameters)
 }
 
 /// Whether a value that appears in the log may contain a password, as `db;password=…` does.
-fn may_log_password(parameters: &Parameters) -> bool {
+fn log_could_leak_password(parameters: &Parameters) -> bool {
     LOGGED
         .iter()
         .filter_map(|key| parameters.get(*key))
@@ -115,12 +115,13 @@ fn may_log_password(parameters: &Parameters) -> bool {
 
 /// Whether an unsupported parameter comes after `password=`. It may be a part of the password, so
 /// the error must not name it.
-fn may_reveal_password(url: &str, written: &[(String, String)]) -> bool {
+fn error_could_leak_password(url: &str, written: &[(String, String)]) -> bool {
     let mut follows_password = false;
     for (key, value) in written {
         if follows_password && check_support(key, value).is_err() {
             return true;
         }
+        // `written` always has a `password` from before the `@`. Only one in the query counts.
         let is_in_query = url.contains(&format!("?{key}=")) || url.contains(&format!("&{key}="));
         let is_password_parameter = key.ends_with("password") && is_in_query;
         // After a typo such as `/db&password=…`, the password is a part of another value.

@@ -6,10 +6,10 @@ use crate::service::{
     error::Result,
     inbox::Inbox,
     plan::Target,
-    postgres::{History, Kind, Session, WaitsFor, sql},
+    postgres::{History, Properties, Session, WaitsFor, sql},
 };
 
-pub(crate) const KIND: Kind = Kind {
+pub(crate) const PROPERTIES: Properties = Properties {
     retries: 0,
     waits_for: WaitsFor::Writers,
     reads_whole_days: false,

@@ -8,7 +8,7 @@ use crate::service::{
     inbox::Inbox,
     plan::Target,
     postgres::{
-        History, Kind, Part, Session, Sql, WaitsFor,
+        History, Part, Properties, Session, Sql, WaitsFor,
         ddl::{lock_limits, partitions},
         sql,
         steps::repairs::reset_guard,
@@ -16,7 +16,7 @@ use crate::service::{
 };
 
 /// The properties of this step. Its event depends on who has detached the partition.
-pub(crate) fn kind(inbox: &Inbox, target: &Target) -> Kind {
+pub(crate) fn properties(inbox: &Inbox, target: &Target) -> Properties {
     // If inboxd detached the partition itself, reattaching it is routine and not a repair.
     let is_routine = inbox
         .partitions
@@ -28,7 +28,7 @@ pub(crate) fn kind(inbox: &Inbox, target: &Target) -> Kind {
         History::Repair
     };
 
-    Kind {
+    Properties {
         retries: 4,
         waits_for: WaitsFor::Users,
         reads_whole_days: false,

@@ -8,12 +8,12 @@ use crate::service::{
     error::Result,
     inbox::{Bound, Day, GuardState, Inbox},
     postgres::{
-        History, Kind, Session, WaitsFor,
+        History, Properties, Session, WaitsFor,
         guard::{Guard, filter, writers},
     },
 };
 
-pub(crate) const KIND: Kind = Kind {
+pub(crate) const PROPERTIES: Properties = Properties {
     retries: 0,
     waits_for: WaitsFor::Writers,
     reads_whole_days: true,

@@ -7,10 +7,10 @@ use crate::service::{
     error::Result,
     inbox::Inbox,
     plan::Target,
-    postgres::{History, Kind, Session, WaitsFor, ddl::partitions},
+    postgres::{History, Properties, Session, WaitsFor, ddl::partitions},
 };
 
-pub(crate) const KIND: Kind = Kind {
+pub(crate) const PROPERTIES: Properties = Properties {
     retries: 4,
     waits_for: WaitsFor::Writers,
     reads_whole_days: false,

@@ -7,7 +7,7 @@ use crate::service::{
     inbox::{Inbox, QualifiedName, marker},
     plan::Target,
     postgres::{
-        History, Kind, Part, Session, Sql, WaitsFor,
+        History, Part, Properties, Session, Sql, WaitsFor,
         advisory_locks::PAUSE_LOCK,
         ddl::{
             keep_while,
@@ -18,7 +18,7 @@ use crate::service::{
     },
 };
 
-pub(crate) const KIND: Kind = Kind {
+pub(crate) const PROPERTIES: Properties = Properties {
     // No retries: a timeout may leave the detach pending, and then only `finalize` can finish it.
     retries: 0,
     waits_for: WaitsFor::Users,
@@ -26,7 +26,7 @@ pub(crate) const KIND: Kind = Kind {
     history: History::Routine,
 };
 
-pub(crate) const FINALIZE: Kind = Kind {
+pub(crate) const FINALIZE: Properties = Properties {
     retries: 1,
     waits_for: WaitsFor::Snapshots,
     reads_whole_days: false,
@@ -76,16 +76,16 @@ pub(crate) async fn finalize(session: &mut Session, inbox: &Inbox, day: &Target)
 /// the partition would wait for that lock.
 fn limit_finalize_wait_sql(inbox: &Inbox, day: &Target) -> Sql {
     // Without a filter, every insert searches all partitions and could be blocked.
-    let visits_all = inbox.guard.is_some() && inbox.filter().is_none();
+    let searches_all_days = inbox.guard.is_some() && inbox.filter().is_none();
     sql!(
         "select set_config('statement_timeout', {timeout}::text, true)
          from pg_inherits, pg_stat_activity
          where inhrelid = {partition}::regclass and datname = current_database()
            and pid <> pg_backend_pid() and backend_xmin is not null
-           and (age(backend_xmin) >= age(pg_inherits.xmin) or {visits_all})",
+           and (age(backend_xmin) >= age(pg_inherits.xmin) or {searches_all_days})",
         timeout = SHORT_LOCK_TIMEOUT,
         partition = day.partition.quoted(),
-        visits_all,
+        searches_all_days,
     )
 }
 
@@ -104,7 +104,7 @@ pub(super) fn check_removal_sql(
     inbox: &Inbox,
     expected: Expected,
 ) -> Vec<Sql> {
-    let mut statements = keep_while::check_sql(inbox, partition);
+    let mut statements = keep_while::fail_if_kept_sql(inbox, partition);
     statements.push(sql!(
         sql_file!("partitions/check_removal"),
         partition,

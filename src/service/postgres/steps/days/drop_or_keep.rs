@@ -11,20 +11,20 @@ use crate::service::{
     inbox::Inbox,
     plan::Target,
     postgres::{
-        History, Kind, Part, Session, Sql, WaitsFor,
+        History, Part, Properties, Session, Sql, WaitsFor,
         ddl::{comments, lock_limits, triggers},
         store::partitions,
     },
 };
 
-pub(crate) const DROP: Kind = Kind {
+pub(crate) const DROP: Properties = Properties {
     retries: 1,
     waits_for: WaitsFor::Users,
     reads_whole_days: false,
     history: History::Summary("dropped"),
 };
 
-pub(crate) const KEEP: Kind = Kind {
+pub(crate) const KEEP: Properties = Properties {
     history: History::Summary("detached and kept"),
     ..DROP
 };
@@ -32,7 +32,7 @@ pub(crate) const KEEP: Kind = Kind {
 pub(crate) async fn drop_day(session: &mut Session, inbox: &Inbox, day: &Target) -> Result<()> {
     let mut statements = lock_limits::drop_table_sql(&day.partition);
     statements.push(partitions::delete_sql(inbox, &day.partition));
-    check_and_execute(session, inbox, day, statements).await
+    check_and_remove(session, inbox, day, statements).await
 }
 
 /// Stops managing a detached day: removes inboxd's trigger and comment, and leaves the rows.
@@ -43,12 +43,12 @@ pub(crate) async fn keep_day(session: &mut Session, inbox: &Inbox, day: &Target)
         triggers::drop_from_day_sql(table),
         comments::unmark_sql(table),
     ]);
-    check_and_execute(session, inbox, day, statements).await
+    check_and_remove(session, inbox, day, statements).await
 }
 
 /// Checks again that the day may be removed, and executes `removal` in the same transaction. If a
 /// row matches `keep_while`, it reattaches the day and still returns that error.
-async fn check_and_execute(
+async fn check_and_remove(
     session: &mut Session,
     inbox: &Inbox,
     day: &Target,

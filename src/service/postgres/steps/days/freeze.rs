@@ -5,13 +5,13 @@ use crate::service::{
     inbox::Inbox,
     plan::Target,
     postgres::{
-        History, Kind, Part, Role, Script, Session, WaitsFor,
+        History, Part, Properties, Role, Script, Session, WaitsFor,
         script::{LOCK_TIMEOUT, SCAN_TIMEOUT},
         sql,
     },
 };
 
-pub(crate) const KIND: Kind = Kind {
+pub(crate) const PROPERTIES: Properties = Properties {
     retries: 0,
     waits_for: WaitsFor::Writers,
     reads_whole_days: true,

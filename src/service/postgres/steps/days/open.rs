@@ -10,13 +10,13 @@ use crate::service::{
     error::{Error, ErrorKind, Result},
     inbox::{Day, Inbox, OpenDays},
     postgres::{
-        History, Kind, Session, WaitsFor, catalog,
+        History, Properties, Session, WaitsFor, catalog,
         guard::{Guard, writers},
         sql,
     },
 };
 
-pub(crate) const KIND: Kind = Kind {
+pub(crate) const PROPERTIES: Properties = Properties {
     retries: 0,
     waits_for: WaitsFor::Users,
     reads_whole_days: false,

@@ -7,12 +7,12 @@ use crate::service::{
     error::Result,
     inbox::{Inbox, QualifiedName},
     postgres::{
-        History, Kind, Session, WaitsFor,
+        History, Properties, Session, WaitsFor,
         guard::{Guard, filter, writers},
     },
 };
 
-pub(crate) const KIND: Kind = Kind {
+pub(crate) const PROPERTIES: Properties = Properties {
     retries: 1,
     waits_for: WaitsFor::Users,
     reads_whole_days: false,

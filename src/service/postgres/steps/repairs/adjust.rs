@@ -7,7 +7,7 @@ use crate::service::{
     inbox::{Inbox, QualifiedName},
     inspect,
     postgres::{
-        History, Kind, Part, Session, WaitsFor,
+        History, Part, Properties, Session, WaitsFor,
         ddl::{
             alter,
             lock_limits::{self, LockMode},
@@ -15,7 +15,7 @@ use crate::service::{
     },
 };
 
-pub(crate) const KIND: Kind = Kind {
+pub(crate) const PROPERTIES: Properties = Properties {
     retries: 4,
     waits_for: WaitsFor::Users,
     reads_whole_days: false,

@@ -8,14 +8,14 @@ use crate::service::{
     format,
     inbox::Inbox,
     postgres::{
-        Event, EventKind, History, Kind, Level, Role, Session, Sql, WaitsFor,
+        Event, EventKind, History, Level, Properties, Role, Session, Sql, WaitsFor,
         script::SCAN_TIMEOUT,
         sql,
         store::{self, doubled},
     },
 };
 
-pub(crate) const KIND: Kind = Kind {
+pub(crate) const PROPERTIES: Properties = Properties {
     retries: 0,
     waits_for: WaitsFor::Users,
     reads_whole_days: true,

@@ -6,7 +6,7 @@ use crate::service::{
     error::Result,
     inbox::{Day, GuardDefect, GuardState, Inbox},
     postgres::{
-        History, Kind, Role, Script, Session, Sql, WaitsFor, catalog,
+        History, Properties, Role, Script, Session, Sql, WaitsFor, catalog,
         ddl::{
             lock_limits::{self, LockMode},
             schemas,
@@ -16,7 +16,7 @@ use crate::service::{
     },
 };
 
-pub(crate) const KIND: Kind = Kind {
+pub(crate) const PROPERTIES: Properties = Properties {
     retries: 10,
     waits_for: WaitsFor::Users,
     reads_whole_days: false,
@@ -136,7 +136,7 @@ fn restore_sequence_sql(inbox: &Inbox) -> Sql {
     let sequence = inbox.object_names().sequence();
     let facts = inbox.parent.guard_relation(&sequence);
 
-    // PostgreSQL 14 has no unlogged sequences, and no `set logged` for them.
+    // `set logged` is not always sent, because PostgreSQL 14 does not have it for sequences.
     if facts.is_some_and(|facts| facts.is_unlogged) {
         sql!("alter sequence {sequence} set logged", sequence)
     } else {

@@ -5,7 +5,7 @@ use crate::service::{
     error::Result,
     inbox::Inbox,
     postgres::{
-        History, Kind, Part, Session, WaitsFor,
+        History, Part, Properties, Session, WaitsFor,
         ddl::{
             lock_limits::{self, LockMode},
             schemas, triggers,
@@ -13,7 +13,7 @@ use crate::service::{
     },
 };
 
-pub(crate) const KIND: Kind = Kind {
+pub(crate) const PROPERTIES: Properties = Properties {
     retries: 4,
     waits_for: WaitsFor::Users,
     reads_whole_days: false,

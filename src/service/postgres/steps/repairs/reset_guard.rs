@@ -6,13 +6,13 @@ use crate::service::{
     error::Result,
     inbox::{Day, GuardState, Inbox, OpenDays, QualifiedName},
     postgres::{
-        History, Kind, Session, WaitsFor,
+        History, Properties, Session, WaitsFor,
         guard::{Guard, writers},
         sql,
     },
 };
 
-pub(crate) const KIND: Kind = Kind {
+pub(crate) const PROPERTIES: Properties = Properties {
     retries: 0,
     waits_for: WaitsFor::Writers,
     reads_whole_days: false,

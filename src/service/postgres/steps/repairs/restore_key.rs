@@ -8,7 +8,7 @@ use crate::service::{
     inbox::{Identifier, Inbox, QualifiedName},
     plan::Target,
     postgres::{
-        History, Kind, Part, Role, Script, Session, WaitsFor,
+        History, Part, Properties, Role, Script, Session, WaitsFor,
         ddl::lock_limits::{self, LockMode},
         retries,
         script::{LOCK_TIMEOUT, SCAN_TIMEOUT},
@@ -18,7 +18,7 @@ use crate::service::{
 
 const LOCK_RETRIES: usize = 10;
 
-pub(crate) const KIND: Kind = Kind {
+pub(crate) const PROPERTIES: Properties = Properties {
     // The index build is too costly to retry at once. Only `add primary key` is retried.
     retries: 0,
     waits_for: WaitsFor::Snapshots,
@@ -49,6 +49,7 @@ async fn build_index(
 ) -> Result<()> {
     // An interrupted concurrent build leaves an invalid index of this name, so drop it first.
     let drop_index = Part::Standalone(sql!("drop index concurrently if exists {index}", index));
+    // `create index` takes a name without a schema, and uses the schema of the table.
     let create_index = Part::Standalone(sql!(
         "create unique index concurrently {name} on {day} ({key})",
         name = Identifier(index.name.clone()),

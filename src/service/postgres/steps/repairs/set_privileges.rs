@@ -6,13 +6,13 @@ use crate::service::{
     inbox::Inbox,
     inspect,
     postgres::{
-        History, Kind, Part, Session, WaitsFor,
+        History, Part, Properties, Session, WaitsFor,
         ddl::{grants, lock_limits},
         sql,
     },
 };
 
-pub(crate) const KIND: Kind = Kind {
+pub(crate) const PROPERTIES: Properties = Properties {
     retries: 1,
     waits_for: WaitsFor::Users,
     reads_whole_days: false,

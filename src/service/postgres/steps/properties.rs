@@ -2,7 +2,7 @@
 
 use crate::service::postgres::WaitsFor;
 
-pub(crate) struct Kind {
+pub(crate) struct Properties {
     /// How often the step is retried within one run if it cannot get a lock.
     pub(super) retries: usize,
     /// The transactions that can block the step. The step's error message names them.
