@@ -48,6 +48,18 @@ pub(super) fn may_be_stale_statement(error: &AnyError) -> bool {
     server_error(error).is_some_and(|error| error.code() == sqlstate::FEATURE_NOT_SUPPORTED)
 }
 
+/// Whether the statement itself names a table or schema that does not exist. An error from inside a
+/// trigger or a function has a context, and does not count.
+pub(super) fn is_missing_table(error: &AnyError) -> bool {
+    let Some(error) = server_error(error) else {
+        return false;
+    };
+    let code = error.code();
+    let is_missing =
+        code == sqlstate::UNDEFINED_TABLE || code.starts_with(class::INVALID_SCHEMA_NAME);
+    is_missing && error.r#where().is_none()
+}
+
 /// Classifies a failure to connect or to begin. No message is involved yet, so it is an outage.
 fn kind_at_begin(error: &AnyError) -> ErrorKind {
     match kind_in_own_statement(Stage::Begin, error) {

@@ -10,6 +10,9 @@ use super::{
     retry_rules::Disposition,
 };
 
+const MISSING_INBOX_REMEDY: &str =
+    "create the inbox with `inboxd init`, or correct the name given to Inbox::new";
+
 /// A boxed error of any type. A handler's error must convert into it.
 pub type BoxError = Box<dyn StdError + Send + Sync>;
 
@@ -24,6 +27,8 @@ pub struct Error {
     /// Whether the transaction has lost its connection.
     pub(super) is_connection_lost: bool,
     cause: Arc<dyn StdError + Send + Sync>,
+    /// The end of the text, if this error has a remedy that its kind does not have.
+    remedy: Option<&'static str>,
 }
 
 impl Error {
@@ -59,6 +64,7 @@ impl Error {
             kind,
             is_connection_lost: false,
             cause: Arc::from(cause.into()),
+            remedy: None,
         }
     }
 
@@ -70,6 +76,15 @@ impl Error {
 
     pub(super) fn misconfigured(reason: impl Into<BoxError>) -> Self {
         Self::new(ErrorKind::Misconfigured, reason)
+    }
+
+    /// Adds the remedy for a missing inbox, if a table is missing. Call it only for a statement on
+    /// the inbox, because the remedy is wrong for a handler's table.
+    pub(super) fn explain_missing_inbox(mut self) -> Self {
+        if classify::is_missing_table(&*self.cause) {
+            self.remedy = Some(MISSING_INBOX_REMEDY);
+        }
+        self
     }
 
     /// Whether the message was rejected with `Failure::reject`. Any other rejection is only a
@@ -99,7 +114,11 @@ impl From<sqlx::Error> for Error {
 
 impl fmt::Display for Error {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&causes::describe(self.kind.description(), &*self.cause))
+        f.write_str(&causes::describe(self.kind.description(), &*self.cause))?;
+        if let Some(remedy) = self.remedy {
+            write!(f, "; {remedy}")?;
+        }
+        Ok(())
     }
 }
 

@@ -60,8 +60,9 @@ impl Failure {
         Self(Request::Reject(reason.into()))
     }
 
-    /// The message is tried again until its attempts are used up, as after any other error. If all
-    /// messages fail, the consumer [pauses](super::broker#if-every-message-fails) instead.
+    /// The message is tried again until its attempts are used up, as after any other error. If 10
+    /// different messages in a row fail, the consumer
+    /// [pauses](super::broker#if-every-message-fails) instead.
     pub fn retry(reason: impl Into<BoxError>) -> Self {
         Self(Request::Retry(reason.into()))
     }

@@ -95,6 +95,9 @@ pub(super) struct Committed<T> {
 impl Inbox {
     /// The maximum number of messages in a batch. Each takes an entry in PostgreSQL's shared lock
     /// table until its transaction ends.
+    ///
+    /// [`Inbox::claim_batch`] refuses more messages. [`Inbox::process_batch`] accepts more, and
+    /// divides them among several transactions.
     pub const MAX_BATCH: usize = 1_000;
 
     /// An inbox table, written as in SQL: `inbox`, or `sales."Order Inbox"`. The schema is `public`
@@ -217,6 +220,9 @@ impl Inbox {
     /// Processes several messages in one transaction, and returns their results in the same order.
     /// The handler gets the indexes of the new messages, and does not run if there are none.
     ///
+    /// More than [`Inbox::MAX_BATCH`] messages are divided into parts of at most that size. Each
+    /// part has its own transaction and its own call of the handler.
+    ///
     /// If a message may have caused a failure, each half of the batch is retried separately. So
     /// only a poison message fails, and the others are committed. After a lost connection, a
     /// lock timeout or [`Failure::retry_after`](super::Failure::retry_after), the whole part fails.
@@ -249,7 +255,7 @@ impl Inbox {
     {
         let mut results = Vec::with_capacity(messages.len());
         // A stack whose top is the first part without results.
-        let mut parts = vec![messages];
+        let mut parts: Vec<&[Message]> = messages.chunks(Self::MAX_BATCH).rev().collect();
         while let Some(part) = parts.pop() {
             let offset = results.len();
             let handler = handler.clone();
@@ -325,14 +331,21 @@ impl Inbox {
     /// # Errors
     /// Fails if the batch could not be recorded. You must then roll back the transaction. After
     /// [`ErrorKind::Database`], claim the messages one at a time to find the one at fault.
+    ///
+    /// More than [`Inbox::MAX_BATCH`] messages fail with [`ErrorKind::Misconfigured`], and none is
+    /// recorded. Divide them among several transactions, or use [`Inbox::process_batch`].
     pub async fn claim_batch(
         &self,
         transaction: &mut PgConnection,
         messages: &[Message],
     ) -> Result<Vec<Claim>, Error> {
         if messages.len() > Self::MAX_BATCH {
-            let reason = "the batch exceeds Inbox::MAX_BATCH";
-            return Err(Error::new(ErrorKind::Blocked, reason));
+            return Err(Error::misconfigured(format!(
+                "the batch has {} messages, but Inbox::MAX_BATCH is {}; divide it among several \
+                 transactions, or use Inbox::process_batch",
+                messages.len(),
+                Self::MAX_BATCH
+            )));
         }
         require_transaction(transaction).await?;
 
@@ -344,7 +357,7 @@ impl Inbox {
 
         let error = match table.insert(&self.target, transaction, messages).await {
             Ok(claims) => return Ok(claims),
-            Err(error) => error,
+            Err(error) => error.explain_missing_inbox(),
         };
         // Discard the cached columns and keys, because a migration may have changed the table.
         if let ErrorKind::Blocked | ErrorKind::Misconfigured | ErrorKind::Rejected = error.kind {
@@ -412,7 +425,8 @@ impl Inbox {
         &self,
         connection: &mut PgConnection,
     ) -> Result<Arc<Table>, Error> {
-        let table = Arc::new(Table::read(&self.target, connection).await?);
+        let result = Table::read(&self.target, connection).await;
+        let table = Arc::new(result.map_err(Error::explain_missing_inbox)?);
         *lock(&self.cached_table) = Some(Arc::clone(&table));
         Ok(table)
     }

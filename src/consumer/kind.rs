@@ -35,8 +35,9 @@ pub enum ErrorKind {
     Unavailable,
     /// The database or the role does not exist, or a certificate is not accepted.
     Refused,
-    /// The password is wrong, the pool is closed, the columns do not match the inbox table, or a
-    /// consumer of another name uses the inbox.
+    /// The password is wrong, the pool is closed, the columns do not match the inbox table, a
+    /// consumer of another name uses the inbox, or a claim exceeds
+    /// [`Inbox::MAX_BATCH`](super::Inbox::MAX_BATCH).
     Misconfigured,
     /// The broker refuses the consumer, or has a message that its client library cannot parse.
     Broker,

@@ -13,15 +13,33 @@
 
 use super::kind::ErrorKind;
 
-/// What to do with a delivery that was not processed.
+/// What to do with a delivery that was not processed. Each variant lists its kinds of errors.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 pub enum Disposition {
     /// Let the broker redeliver the message after a pause.
+    ///
+    /// - [`ErrorKind::Handler`]
+    /// - [`ErrorKind::Database`]
+    /// - [`ErrorKind::RolledBack`]
+    /// - [`ErrorKind::TimedOut`]
+    /// - [`ErrorKind::Locked`]
+    /// - [`ErrorKind::Conflict`]
+    /// - [`ErrorKind::Postponed`]
+    /// - [`ErrorKind::CommitUnknown`]
     Retry,
     /// Dead-letter the message, because no later delivery can succeed.
+    ///
+    /// - [`ErrorKind::Rejected`]
     Reject,
     /// Keep the message and stop consuming for a while. The message is probably not at fault.
+    ///
+    /// - [`ErrorKind::Blocked`]
+    /// - [`ErrorKind::NoPartition`]
+    /// - [`ErrorKind::Unavailable`]
+    /// - [`ErrorKind::Refused`]
+    /// - [`ErrorKind::Misconfigured`]
+    /// - [`ErrorKind::Broker`]
     Pause,
 }
 

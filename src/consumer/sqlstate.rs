@@ -14,6 +14,7 @@ pub(super) const INVALID_PASSWORD: &str = "28P01";
 pub(super) const SERIALIZATION_FAILURE: &str = "40001";
 pub(super) const DEADLOCK_DETECTED: &str = "40P01";
 pub(super) const SYNTAX_ERROR: &str = "42601";
+pub(super) const UNDEFINED_TABLE: &str = "42P01";
 pub(super) const OUT_OF_MEMORY: &str = "53200";
 pub(super) const PROGRAM_LIMIT_EXCEEDED: &str = "54000";
 pub(super) const LOCK_NOT_AVAILABLE: &str = "55P03";

@@ -68,7 +68,7 @@ fn to_arrival<R>(settings: &Settings, mut received: Received<R>) -> Arrival<R> {
 
 fn find_id(settings: &Settings, delivery: &RawDelivery) -> Result<MessageId, BoxError> {
     let id = panics::catch(|| settings.id_source.find(delivery))?;
-    id.ok_or_else(|| "it has no valid id".into())
+    id.ok_or_else(|| settings.id_source.missing_id_reason().into())
 }
 
 fn find_ordering_key(settings: &Settings, delivery: &Delivery) -> Option<Vec<u8>> {

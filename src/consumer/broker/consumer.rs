@@ -182,6 +182,9 @@ impl Consumer {
 
     /// Sets how long transactions may take to finish at shutdown. The default is 20 seconds,
     /// because Kubernetes kills a pod after 30.
+    ///
+    /// After that time, transactions in progress are rolled back, and the broker delivers their
+    /// messages again. [`Consumer::run`] logs a warning and still returns `Ok`.
     pub fn with_shutdown_timeout(mut self, timeout: Duration) -> Self {
         self.settings.shutdown_timeout = timeout;
         self

@@ -79,7 +79,8 @@ impl<Id> Delivery<Id> {
         self
     }
 
-    /// Returns the last header with this name, or `None` if it is missing or not UTF-8.
+    /// Returns the last header with this name, or `None` if it is missing or not UTF-8. The name is
+    /// case-sensitive: `event-id` does not match `Event-Id`.
     #[must_use]
     pub fn header(&self, name: &str) -> Option<&str> {
         let (_, value) = self.headers.iter().rfind(|(header, _)| header == name)?;

@@ -14,6 +14,10 @@ pub(super) const GRACE: Duration = Duration::from_secs(2);
 
 /// Reports the status of a consumer, for a readiness probe. It is cheap to clone.
 ///
+/// Do not use it for a liveness probe that restarts the process. A restart ends the pause while
+/// [every message fails](super#if-every-message-fails), so each restart can dead-letter up to 9
+/// more messages.
+///
 /// # Examples
 /// ```no_run
 /// # use axum::{Router, http::StatusCode, routing::get};

@@ -6,6 +6,7 @@
 //! use std::{collections::HashMap, sync::Arc};
 //! use inboxd::consumer::{Failure, Inbox, broker::{Consumer, Delivery, IdSource, Source}};
 //! use sqlx::{PgConnection, PgPool};
+//! use tokio::signal::unix::{SignalKind, signal};
 //!
 //! struct Shop {
 //!     prices: HashMap<String, i64>,
@@ -24,8 +25,16 @@
 //! }
 //!
 //! async fn consume(shop: Arc<Shop>, pool: PgPool, source: impl Source) -> anyhow::Result<()> {
+//!     // Kubernetes, Docker and systemd stop a process with SIGTERM.
+//!     let mut terminate = signal(SignalKind::terminate())?;
+//!     let shutdown = async move {
+//!         tokio::select! {
+//!             _ = terminate.recv() => {}
+//!             _ = tokio::signal::ctrl_c() => {}
+//!         }
+//!     };
 //!     Consumer::new("shop", Inbox::new("inbox")?, pool, IdSource::header("event-id"))
-//!         .run(source, tokio::signal::ctrl_c(), async move |mut transaction, delivery| {
+//!         .run(source, shutdown, async move |mut transaction, delivery| {
 //!             shop.order(&mut transaction, &delivery).await
 //!         })
 //!         .await?;
@@ -33,19 +42,19 @@
 //! }
 //! ```
 //!
-//! In production, stop on SIGTERM too, as the programs in `examples/` do.
-//!
 //! # What becomes of a message
 //!
 //! | if | the message |
 //! | --- | --- |
 //! | its work is committed, or it is a duplicate | is acknowledged |
 //! | the handler returns [`Failure::reject`] | is dead-lettered at once |
-//! | it has no valid id or inbox row | is dead-lettered at once, unless every message fails |
+//! | it has no valid id or inbox row | is dead-lettered at once, unless the consumer is paused |
 //! | the handler returns [`Failure::retry_after`] | waits that long, as often as necessary |
 //! | the handler fails, panics or takes too long | has [8 attempts](Consumer::with_attempts) |
 //! | it is blocked while others pass | waits for [10 minutes](Consumer::with_patience) |
-//! | there is an outage, or every message fails | waits for the end, and [`Health`] reports it |
+//! | there is an outage | waits for the end, and [`Health`] reports it |
+//! | 10 different messages in a row have failed | waits while the consumer is paused |
+//! | every message fails, but there are fewer than 10 | is dead-lettered after its attempts |
 //!
 //! An outage is an unreachable, full or read-only database, a lock or statement timeout, or a
 //! missing table, partition, column or privilege. Neither outages nor deadlocks use up attempts.
@@ -61,13 +70,20 @@
 //! reports the last error. With growing pauses it tries about 10 messages at a time, first those
 //! that have not failed yet. It goes on by itself as soon as one handler commits.
 //!
+//! **A quiet queue is not protected.** With fewer than 10 messages there is no pause, and they are
+//! dead-lettered after their attempts. While a service is down, return [`Failure::retry_after`],
+//! which uses up no attempts.
+//!
 //! A message also counts as failed if it has no valid id, if a function for its key or a column
 //! fails, or if the inbox refuses one of its values. A wrong setting does that to every message.
 //!
-//! Up to 9 messages can be dead-lettered before the pause begins. If only bad messages are left,
-//! the consumer stays paused. Return [`Failure::reject`] for them, which is always final. The
-//! function of [a column](Consumer::with_column) can return it too. A message without an id reaches
-//! neither, so give it one with [`IdSource::or`].
+//! Up to 9 messages can be dead-lettered before the pause begins, and again after each restart. So
+//! do not restart a process because it is paused.
+//!
+//! If only bad messages are left, the consumer stays paused. Return [`Failure::reject`] for them,
+//! which is always final. The function of [a column](Consumer::with_column) can return it too. A
+//! message without an id reaches neither, so check the [`IdSource`], or add a fallback with
+//! [`IdSource::or`].
 //!
 //! # A message that crashes
 //!

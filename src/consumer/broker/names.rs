@@ -44,7 +44,8 @@ pub(super) async fn register(
         .bind(&settings.name)
         .persistent(false)
         .fetch_one(connection)
-        .await?;
+        .await
+        .map_err(|error| Error::from(error).explain_missing_inbox())?;
     if registered != settings.name {
         return Err(shared_inbox_error(settings, &registered));
     }

@@ -344,10 +344,13 @@ impl Worker<'_> {
     fn count_towards_pause(&self, message: Option<&Message>, error: &Error) {
         lock(&self.breaker).record_failure(message, Instant::now());
         if self.circuit() == Circuit::Open {
+            let advice = match message {
+                Some(_) => "If the messages are at fault, return Failure::reject for them.",
+                None => "The last message did not reach the handler.",
+            };
             let reason = format!(
                 "{FAILURES_IN_A_ROW} messages in a row have failed, so none is dead-lettered until \
-                 one is processed. If the messages are at fault, return Failure::reject for them. \
-                 The last error: {error}"
+                 one is processed. {advice} The last error: {error}"
             );
             self.health.report(Problem::EveryMessageFails, reason);
         }
@@ -372,7 +375,8 @@ impl Worker<'_> {
             return Ending::Again;
         }
 
-        tracing::error!(id, topic, %reason, "a message was dead-lettered");
+        let position = held.delivery.position.as_deref();
+        tracing::error!(id, topic, position, %reason, "a message was dead-lettered");
         self.settings.inbox.metrics.record_dead_letter(reason.kind);
         Ending::Settled(None)
     }

@@ -127,6 +127,10 @@ async fn assert_only_nine_are_set_aside(start: impl Fn() -> Consumer, cause: &st
     let source = MemorySource::new(numbered(0..100, 1));
     let watch = async {
         paused(&health, cause).await;
+        if cause.contains("no valid id") {
+            let status = format!("{:?}", health.status());
+            assert!(!status.contains("Failure::reject"), "{status}");
+        }
         let is_settled = async || (source.acknowledged() >= 9).then_some(());
         eventually("the first failures", is_settled).await;
     };
@@ -143,7 +147,8 @@ async fn a_wrong_name_of_the_id_header_pauses_the_consumer() {
         let misspelt = IdSource::header("evnet-id");
         Consumer::new("billing", inbox, database.pool.clone(), misspelt)
     };
-    assert_only_nine_are_set_aside(start, "no valid id").await;
+    let cause = "no valid id in the header \"evnet-id\"; check the IdSource, or add a fallback";
+    assert_only_nine_are_set_aside(start, cause).await;
 }
 
 #[tokio::test]

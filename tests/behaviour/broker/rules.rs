@@ -322,7 +322,8 @@ async fn a_wrong_database_or_inbox_ends_the_run() {
     let run = async |pool| refusal(consumer(pool), MemorySource::new(numbered(0..1, 1))).await;
     let nowhere = Database::on_port(database.options.get_port(), "nowhere");
     assert!(run(&nowhere.pool).await.contains("3D000"));
-    assert!(run(&database.pool).await.contains("42P01"));
+    let text = run(&database.pool).await;
+    assert!(text.contains("(42P01); create the inbox with"), "{text}");
     database
         .execute("create table inbox (message_id uuid unique, body text not null)")
         .await;

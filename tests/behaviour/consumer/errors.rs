@@ -30,13 +30,22 @@ async fn an_error_names_its_cause_and_repeats_what_the_server_and_the_handler_sa
         "{text}"
     );
 
-    database.execute("drop table inbox").await;
+    database.execute("drop table work").await;
     let error = process(&inbox, &database.pool, &message).await.unwrap_err();
-    assert_eq!(
-        (error.kind(), error.disposition()),
-        (ErrorKind::Blocked, Disposition::Pause),
-        "{error}"
-    );
+    assert!(error.to_string().ends_with("(42P01)"), "{error}");
+
+    // The first call fails at its insert, and the second when it reads the columns again.
+    database.execute("drop table inbox").await;
+    for _ in 0..2 {
+        let error = process(&inbox, &database.pool, &message).await.unwrap_err();
+        assert_eq!(
+            (error.kind(), error.disposition()),
+            (ErrorKind::Blocked, Disposition::Pause),
+            "{error}"
+        );
+        let remedy = "create the inbox with `inboxd init`, or correct the name given to Inbox::new";
+        assert!(error.to_string().ends_with(remedy), "{error}");
+    }
 }
 
 #[tokio::test]

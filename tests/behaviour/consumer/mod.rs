@@ -134,7 +134,20 @@ async fn a_batch_is_processed_together_and_contains_each_message_once() {
         .collect();
     let mut transaction = database.pool.begin().await.unwrap();
     let result = inbox.claim_batch(&mut transaction, &too_many);
-    assert_eq!(result.await.unwrap_err().kind(), ErrorKind::Blocked);
+    let error = result.await.unwrap_err();
+    assert_eq!(error.kind(), ErrorKind::Misconfigured);
+    let text = error.to_string();
+    assert!(text.contains("has 1001 messages"), "{text}");
+    assert!(text.contains("use Inbox::process_batch"), "{text}");
+    transaction.rollback().await.unwrap();
+
+    let results = inbox.process_batch(
+        &database.pool,
+        &too_many,
+        async |_, _| Ok::<_, BoxError>(()),
+    );
+    let outcomes: Vec<_> = results.await.into_iter().map(Result::unwrap).collect();
+    assert_eq!(outcomes, [new; Inbox::MAX_BATCH + 1]);
 }
 
 #[tokio::test]

@@ -38,11 +38,29 @@ use crate::consumer::BoxError;
 ///
 /// # Examples
 /// The stream, a durable consumer with the ack policy `explicit`, and a stream that takes the dead
-/// letters must exist.
+/// letters must exist. This creates them if they are missing.
 /// ```no_run
-/// # use inboxd::consumer::broker::NatsSource;
+/// use inboxd::consumer::broker::NatsSource;
+/// use inboxd::consumer::broker::async_nats::{self, jetstream::{self, consumer::pull, stream}};
+///
 /// # async fn example() -> anyhow::Result<()> {
-/// let context = async_nats::jetstream::new(async_nats::connect("localhost:4222").await?);
+/// let context = jetstream::new(async_nats::connect("localhost:4222").await?);
+/// context.get_or_create_stream(stream::Config {
+///     name: "DEAD_ORDERS".into(),
+///     subjects: vec!["dead.orders".into()],
+///     ..Default::default()
+/// }).await?;
+/// let orders = context.get_or_create_stream(stream::Config {
+///     name: "ORDERS".into(),
+///     subjects: vec!["orders".into()],
+///     ..Default::default()
+/// }).await?;
+/// // The defaults are the ack policy `explicit` and no `max_deliver`.
+/// orders.get_or_create_consumer("billing", pull::Config {
+///     durable_name: Some("billing".into()),
+///     ..Default::default()
+/// }).await?;
+///
 /// let source = NatsSource::new(context, "ORDERS", "billing", "dead.orders");
 /// # Ok(())
 /// # }
