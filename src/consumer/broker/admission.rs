@@ -6,7 +6,7 @@ use super::{
     delivery::{Delivery, RawDelivery},
     delivery_limit::DeliveryLimit,
     panics,
-    queue::Arrival,
+    queue::{Arrival, Held},
     settings::Settings,
     source::Received,
 };
@@ -24,6 +24,24 @@ pub(super) fn admit<R>(settings: &Settings, received: Received<R>) -> Arrival<R>
     arrival
 }
 
+/// Builds the row of a held message again if the function of a column has failed, because that
+/// function may work by now. A final rejection stays.
+///
+/// A message whose ordering key is unknown keeps its error too. It has no place in the order, so
+/// later messages with its key may have been processed already.
+pub(super) fn rebuild_failed_row<R>(settings: &Settings, held: &mut Held<R>) {
+    if let Err(error) = &held.message
+        && !error.is_final()
+        && held.has_place_in_order
+        && let Some(id) = &held.id
+    {
+        let delivery = held.delivery.clone().with_id(id.clone());
+        held.message = panics::catch(|| inbox_row(settings, &delivery))
+            .flatten()
+            .map_err(|reason| Error::new(ErrorKind::Rejected, reason));
+    }
+}
+
 /// Calls the user's functions for the id, the ordering key and the columns.
 fn identify<R>(settings: &Settings, mut received: Received<R>) -> Arrival<R> {
     dead_letter::restore_identity(&mut received.delivery);
@@ -37,6 +55,7 @@ fn identify<R>(settings: &Settings, mut received: Received<R>) -> Arrival<R> {
                 received,
                 id: None,
                 ordering_key: None,
+                has_place_in_order: false,
                 message: Err(Error::new(ErrorKind::Rejected, reason)),
             };
         }
@@ -46,8 +65,10 @@ fn identify<R>(settings: &Settings, mut received: Received<R>) -> Arrival<R> {
     // The key is set from inside the closure, so that a message keeps its place in the order even
     // if its row then fails or panics.
     let mut ordering_key = None;
+    let mut has_place_in_order = false;
     let row = panics::catch(|| {
         ordering_key = find_ordering_key(settings, &delivery);
+        has_place_in_order = true;
         if delivery.key.is_none() {
             delivery.key.clone_from(&ordering_key);
         }
@@ -59,6 +80,7 @@ fn identify<R>(settings: &Settings, mut received: Received<R>) -> Arrival<R> {
         received,
         id: Some(id),
         ordering_key,
+        has_place_in_order,
         message: row
             .flatten()
             .map_err(|reason| Error::new(ErrorKind::Rejected, reason)),

@@ -25,7 +25,7 @@ pub(super) enum Circuit {
 pub(super) struct CircuitBreaker {
     backoff: Backoff,
     /// The different messages that have failed. A redelivery is the same message. `None` is a
-    /// message without an inbox row, which cannot be recognised and always counts as a new one.
+    /// message with neither an id nor a position, which always counts as a new one.
     failed: Vec<Option<Message>>,
     failures_in_round: usize,
     pauses: u32,

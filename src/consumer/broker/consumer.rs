@@ -62,6 +62,9 @@ impl Consumer {
     /// are not held up, and messages for which `key` returns `None` are not ordered. Once a message
     /// is dead-lettered, the next message with its key is processed.
     ///
+    /// `key` is called once for each delivery. If it panics, that delivery never reaches the
+    /// handler, because its place in the order is unknown.
+    ///
     /// The default is [`Delivery::key`], so Kafka needs no setting. `RabbitSource` and `NatsSource`
     /// describe how to keep the order when several processes consume. On RabbitMQ, the queue must
     /// have no delivery limit: see `RabbitSource::without_delivery_limit`.
@@ -83,7 +86,8 @@ impl Consumer {
     /// Sets a column of the inbox row, such as a part of a composite key, to text or bytes. `None`
     /// is null. The column is checked at the start.
     ///
-    /// `value` is called once for each delivery. If it fails, the message is dead-lettered, unless
+    /// `value` is called when a message arrives, and again before each attempt until it succeeds.
+    /// If it fails at an attempt, the message is dead-lettered, unless
     /// [every message fails](super#if-every-message-fails). It can return
     /// [`Failure::reject`](crate::consumer::Failure::reject), which is final even then.
     ///

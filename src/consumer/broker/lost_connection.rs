@@ -1,6 +1,6 @@
 //! Finds out why a transaction has lost its connection, by querying the database on another one.
 
-use std::time::Duration;
+use std::{io, time::Duration};
 
 use sqlx::{PgPool, Row};
 
@@ -17,7 +17,8 @@ const SESSION_LIMIT_QUERY: &str = "select min(nullif(setting::int, 0)) from pg_c
 ///    message.
 /// 2. If a Unix socket was closed without a reason after the server's time limit, the handler was
 ///    too slow. The server does send its reason. But a write to a closed Unix socket fails at once,
-///    and sqlx then reads nothing more.
+///    and sqlx then reads nothing more. A postponement, and a commit that may have succeeded, are
+///    never blamed on the handler.
 /// 3. Otherwise the error stays as it is.
 pub(super) async fn diagnose(pool: &PgPool, mut error: Error, duration: Duration) -> Error {
     let Ok(limit) = timeouts::await_database(ANSWER_TIMEOUT, read_session_limit(pool)).await else {
@@ -25,7 +26,7 @@ pub(super) async fn diagnose(pool: &PgPool, mut error: Error, duration: Duration
         return error;
     };
 
-    let may_have_missed_reason = uses_unix_socket(pool) && !error.is_from_server();
+    let may_have_missed_reason = uses_unix_socket(pool) && is_unexplained_loss(&error);
     match limit {
         Some(limit) if may_have_missed_reason && duration >= limit => {
             let reason = format!("the server has ended the session, and its limit is {limit:?}");
@@ -33,6 +34,15 @@ pub(super) async fn diagnose(pool: &PgPool, mut error: Error, duration: Duration
         }
         Some(_) | None => error,
     }
+}
+
+/// Whether the error reports only the lost connection, and the transaction cannot have committed.
+fn is_unexplained_loss(error: &Error) -> bool {
+    let is_broken_pipe =
+        matches!(error.find(), Some(sqlx::Error::Io(io)) if io.kind() == io::ErrorKind::BrokenPipe);
+    // Only a write fails with a broken pipe, so the server has not received the COMMIT.
+    let is_unsent_commit = error.kind == ErrorKind::CommitUnknown && is_broken_pipe;
+    (error.kind == ErrorKind::Unavailable || is_unsent_commit) && !error.is_from_server()
 }
 
 async fn read_session_limit(pool: &PgPool) -> Result<Option<Duration>, Error> {

@@ -33,6 +33,8 @@ pub(super) struct Arrival<R> {
     pub(super) received: Received<R>,
     pub(super) id: Option<MessageId>,
     pub(super) ordering_key: Option<Vec<u8>>,
+    /// False if the message has no id, or if the function for its ordering key has panicked.
+    pub(super) has_place_in_order: bool,
     /// The row to insert into the inbox, or the error for which the message has none.
     pub(super) message: Result<Message, Error>,
 }
@@ -44,6 +46,8 @@ pub(super) struct Held<R> {
     pub(super) limit: DeliveryLimit,
     /// `None` if the message has no valid id.
     pub(super) id: Option<MessageId>,
+    /// False if the message has no id, or if the function for its ordering key has panicked.
+    pub(super) has_place_in_order: bool,
     /// The row to insert into the inbox, or the error for which the message has none.
     pub(super) message: Result<Message, Error>,
     /// Set once the message must be dead-lettered. Its next attempt publishes the dead letter.
@@ -152,6 +156,7 @@ impl<R: Receipt> Queue<R> {
             receipt: arrival.received.receipt,
             limit: arrival.received.limit,
             id: arrival.id,
+            has_place_in_order: arrival.has_place_in_order,
             message: arrival.message,
             dead_letter_reason: None,
             max_batch,

@@ -8,6 +8,7 @@ use tokio_util::sync::CancellationToken;
 use tracing::{Instrument, Span};
 
 use super::{
+    admission,
     circuit_breaker::{Circuit, CircuitBreaker, FAILURES_IN_A_ROW},
     dead_letter,
     delivery::Delivery,
@@ -84,7 +85,8 @@ impl Worker<'_> {
     /// always alone in its batch.
     ///
     /// 1. A message with a dead-letter reason is published to the dead-letter queue.
-    /// 2. A message without an inbox row fails with the error that it has had since it arrived.
+    /// 2. A message without an inbox row fails, unless the row can be built now. If that makes it a
+    ///    dead letter, it is published in the same step.
     /// 3. Any other batch is processed in a transaction.
     pub(super) async fn attempt<R, F>(
         &self,
@@ -103,13 +105,20 @@ impl Worker<'_> {
             drop(spare_lease);
             return self.store_dead_letter(held, reason).await;
         }
+        if let [held] = batch {
+            admission::rebuild_failed_row(self.settings, held);
+        }
         if let [held] = batch
             && let Err(error) = &held.message
         {
             drop(spare_lease);
             let error = error.clone();
             self.plan_retry_or_dead_letter(held, error, Instant::now());
-            return move_to_back_if_near_limit(held).await;
+            // During a pause, the next turn may come only after the broker has dropped the message.
+            return match held.dead_letter_reason.clone() {
+                Some(reason) => self.store_dead_letter(held, reason).await,
+                None => move_to_back_if_near_limit(held).await,
+            };
         }
         self.process(batch, spare_lease, handler).await
     }
@@ -304,7 +313,7 @@ impl Worker<'_> {
 
         let is_suspect = held.history.is_suspected_of(&error);
         if is_suspect {
-            self.count_towards_pause(held.message.as_ref().ok(), &error);
+            self.count_towards_pause(identity_of(held).as_ref(), &error);
         }
 
         // Read the circuit only now, because this failure may have opened it. An attempt that
@@ -440,6 +449,17 @@ async fn catch_panic_or_timeout(
 
 fn inbox_rows<R>(batch: &[Held<R>]) -> Result<Vec<Message>, Error> {
     batch.iter().map(|held| held.message.clone()).collect()
+}
+
+/// The value by which the circuit breaker recognises a redelivery: the inbox row, or else the topic
+/// with the id or the position. `None` if the message has neither an id nor a position.
+fn identity_of<R>(held: &Held<R>) -> Option<Message> {
+    if let Ok(row) = &held.message {
+        return Some(row.clone());
+    }
+    let position = || MessageId::new(held.delivery.position.as_ref()?).ok();
+    let id = held.id.clone().or_else(position)?;
+    Some(Message::new(id, &held.delivery.topic))
 }
 
 /// The messages as their handlers get them. A message without an id is never part of a batch.

@@ -169,6 +169,71 @@ async fn a_rejection_by_the_function_for_a_column_is_final() {
 }
 
 #[tokio::test]
+async fn a_paused_consumer_dead_letters_a_message_that_arrives_rejected_on_its_first_turn() {
+    let database = prepared().await;
+    let consumer = consumer(&database.pool)
+        .with_concurrency(1)
+        .with_column("topic", |delivery| match delivery.id.as_str() {
+            "rejected" => Err(Failure::reject("no topic").into()),
+            _ => Ok(Some(QUEUE)),
+        });
+    let mut messages = poison(0..10);
+    messages.push(message("rejected", "sound"));
+    messages.push(message("next", "poison"));
+
+    let stop = CancellationToken::new();
+    let handler = async |transaction, delivery: Delivery| {
+        if delivery.id == "next" {
+            stop.cancel();
+        }
+        work(transaction, delivery).await
+    };
+    let source = MemorySource::new(messages);
+    let run = consumer.run(source.clone(), stop.cancelled(), handler);
+    timeout(PATIENCE, run).await.unwrap().unwrap();
+
+    let dead = source.dead_letters();
+    assert_eq!(dead.len(), 1);
+    assert_eq!(dead[0].header(ID_HEADER), Some("rejected"));
+}
+
+#[tokio::test]
+async fn held_messages_are_processed_once_the_function_for_a_column_works_again() {
+    let database = prepared().await;
+    let recovered = CancellationToken::new();
+    let lookup = recovered.clone();
+    let consumer = consumer(&database.pool)
+        .ordered_by(key)
+        .with_column("topic", move |_| {
+            if lookup.is_cancelled() {
+                return Ok(Some(QUEUE));
+            }
+            Err("no topic".into())
+        });
+    let health = consumer.health();
+    let fix = async {
+        paused(&health, "no topic").await;
+        recovered.cancel();
+    };
+
+    let (dead, ()) = tokio::join!(consume(consumer, numbered(0..200, 4), work), fix);
+    assert_eq!(dead.len(), 9);
+    assert_worked_once_in_order(&database, 191).await;
+}
+
+#[tokio::test]
+async fn redeliveries_of_messages_without_an_id_do_not_pause_the_consumer() {
+    let database = prepared().await;
+    let redeliveries = (0..5).cycle().take(20).map(|sequence| {
+        let mut delivery = Delivery::new(QUEUE, "sound");
+        delivery.position = Some(format!("nats:orders@1:{sequence}"));
+        delivery
+    });
+    let dead = consume(consumer(&database.pool), redeliveries.collect(), work).await;
+    assert_eq!(dead.len(), 20);
+}
+
+#[tokio::test]
 async fn expired_ids_are_dead_lettered_and_ids_without_a_time_pause_the_consumer() {
     let database = database().await;
     let table = "create table inbox (message_id uuid primary key) partition by range (message_id)";

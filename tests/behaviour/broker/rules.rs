@@ -169,21 +169,31 @@ async fn a_slow_handler_that_the_server_ends_is_not_taken_for_an_outage() {
     }
 }
 
+/// A pool on the server's Unix socket, whose sessions end after half a second without a statement.
+fn impatient_socket_pool(server: &Server, database: &Database) -> PgPool {
+    let limit = [("idle_in_transaction_session_timeout", "500")];
+    let options = database.options.clone().socket(&server.folder);
+    PgPoolOptions::new().connect_lazy_with(options.options(limit))
+}
+
+async fn outlast_session(transaction: &mut HandlerTransaction) -> sqlx::Result<()> {
+    let pid: i32 = sqlx::query_scalar("select pg_backend_pid()")
+        .fetch_one(&mut **transaction)
+        .await?;
+    // The session leaves `pg_stat_activity` before its socket is closed.
+    let process = format!("/proc/{pid}");
+    let has_ended = async || (!std::path::Path::new(&process).exists()).then_some(());
+    eventually("the end of the session", has_ended).await;
+    Ok(())
+}
+
 #[tokio::test]
 async fn a_slow_handler_that_the_server_ends_is_recognised_over_a_unix_socket() {
     let server = Server::start(&[]);
     let database = prepare(server.database().await).await;
-    let limit = [("idle_in_transaction_session_timeout", "500")];
-    let options = database.options.clone().socket(&server.folder);
-    let pool = PgPoolOptions::new().connect_lazy_with(options.options(limit));
+    let pool = impatient_socket_pool(&server, &database);
     let handler = async |mut transaction: HandlerTransaction, delivery: Delivery| {
-        let pid: i32 = sqlx::query_scalar("select pg_backend_pid()")
-            .fetch_one(&mut *transaction)
-            .await?;
-        // The session leaves `pg_stat_activity` before its socket is closed.
-        let process = format!("/proc/{pid}");
-        let has_ended = async || (!std::path::Path::new(&process).exists()).then_some(());
-        eventually("the end of the session", has_ended).await;
+        outlast_session(&mut transaction).await?;
         match delivery.id.as_str() {
             "statement" => work(transaction, delivery).await,
             "commit" => Ok(()),
@@ -195,6 +205,23 @@ async fn a_slow_handler_that_the_server_ends_is_recognised_over_a_unix_socket() 
         let dead = consume(consumer, vec![message(id, "sound")], handler).await;
         assert!(dead[0].starts_with("the handler took longer"), "{dead:?}");
     }
+}
+
+#[tokio::test]
+async fn a_postponement_uses_no_attempt_even_if_the_server_has_closed_the_unix_socket() {
+    let server = Server::start(&[]);
+    let database = prepare(server.database().await).await;
+    let pool = impatient_socket_pool(&server, &database);
+    let handler = async |mut transaction: HandlerTransaction, delivery: Delivery| {
+        if delivery.attempt == 1 {
+            outlast_session(&mut transaction).await?;
+            return Err(Failure::retry_after(Duration::ZERO, "not yet").into());
+        }
+        work(transaction, delivery).await
+    };
+    let consumer = consumer(&pool).with_attempts(1);
+    assert_eq!(consume(consumer, numbered(0..1, 1), handler).await, [""; 0]);
+    assert_worked_once_in_order(&database, 1).await;
 }
 
 #[tokio::test]
