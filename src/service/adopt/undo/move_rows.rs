@@ -18,7 +18,14 @@ use crate::service::{
     postgres::{Role, Session, Sql, ddl::partitions, key_sql, sql, sql_file},
 };
 
-const BATCH_SECONDS: f64 = 0.015;
+/// A consumer that delivers one of a batch's keys waits for the batch, so it must be short.
+const TARGET_LOCK_SECONDS: f64 = 0.015;
+
+/// One slow batch shrinks the next to no less than this share, because it may have been an outlier.
+const MIN_SHRINK_SHARE: f64 = 0.25;
+
+/// After a full batch that was fast enough, the next grows by its size divided by this.
+const GROWTH_DIVISOR: u32 = 4;
 
 /// Each row takes one place in the server's lock table, which consumers need too.
 const MAX_BATCH_ROWS: u32 = 256;
@@ -223,19 +230,18 @@ impl<'a> Mover<'a> {
     }
 }
 
-/// Returns the size of the next batch. After a slow batch it shrinks, but not below a quarter.
-/// After a full batch it grows by a quarter.
+/// Sizes the next batch so that it holds its locks for about [`TARGET_LOCK_SECONDS`].
 fn next_batch_rows(rows: u32, last_batch: &Batch) -> u32 {
     if let Some(seconds) = last_batch.seconds
-        && seconds > BATCH_SECONDS
+        && seconds > TARGET_LOCK_SECONDS
     {
-        let share = (BATCH_SECONDS / seconds).max(0.25);
+        let share = (TARGET_LOCK_SECONDS / seconds).max(MIN_SHRINK_SHARE);
         return (f64::from(rows) * share).ceil() as u32;
     }
 
     let was_full = last_batch.last.is_some();
     if was_full {
-        (rows + rows.div_ceil(4)).min(MAX_BATCH_ROWS)
+        (rows + rows.div_ceil(GROWTH_DIVISOR)).min(MAX_BATCH_ROWS)
     } else {
         rows
     }

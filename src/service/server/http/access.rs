@@ -38,7 +38,8 @@ const CHALLENGES: [(HeaderName, &str); 2] = [
 /// The database handle of an authorised request. The history records the token's name as author.
 pub(super) type Authorized = Extension<ManagedDatabase>;
 
-/// Middleware that refuses unauthorised requests, and gives the others an [`Authorized`] handle.
+/// Middleware that refuses unauthorised requests. A request to one database gets its
+/// [`Authorized`] handle.
 pub(super) async fn require_authorization(
     State(tokens): State<Arc<Vec<Token>>>,
     ConnectInfo(peer): ConnectInfo<SocketAddr>,
@@ -51,8 +52,8 @@ pub(super) async fn require_authorization(
         Err(error) => return refusal_response(error),
     };
 
-    // The routes of a database see only that one in `databases`. The routes about several
-    // databases only read, and need no handle.
+    // The routes of a database are mounted with exactly one database. Routes that span several are
+    // read-only, so they need no author for the history.
     if let [database] = &*databases {
         let mut database = database.clone();
         database.context.audit.actor = actor;
