@@ -80,7 +80,8 @@ async fn a_large_filter_is_written_with_pauses_and_is_complete() {
         grant all on public.pauses to app;
         alter function pg_sleep rename to real_sleep;
         create function pg_catalog.pg_sleep(seconds float8) returns text language sql as $$
-          select nextval('public.pauses') where seconds = 0.02; select real_sleep(seconds)::text $$";
+          select nextval('public.pauses') where seconds = 0.02;
+          select real_sleep(seconds)::text $$";
     scenario.admin.execute(prepare).await;
     let messages = "select md5(n::text), '' from generate_series(2, 200000) as n";
     scenario.admin.load(messages).await;
@@ -100,6 +101,22 @@ async fn a_large_filter_is_written_with_pauses_and_is_complete() {
         scenario.admin.value::<Vec<i64>>(&counts).await,
         [2_048, 200_000, 1]
     );
+}
+
+#[tokio::test]
+async fn reading_a_new_filter_dirties_none_of_its_pages() {
+    let scenario = Scenario::on(Server::start(&[("autovacuum", "off")])).await;
+    scenario.ok(&["init"]).await;
+    scenario.live_days(1).await;
+    let newest = "select max(attrelid)::regclass::text from pg_attribute
+                  where attname = 'fingerprints'";
+    let filter: String = scenario.admin.value(newest).await;
+
+    scenario.admin.execute("checkpoint").await;
+    let read = format!("explain (analyze, buffers, format yaml) select fingerprints from {filter}");
+    let plan: String = scenario.admin.value(&read).await;
+    let (execution, _) = plan.split_once("Planning").unwrap();
+    assert!(execution.contains("Shared Dirtied Blocks: 0"), "{plan}");
 }
 
 #[tokio::test]

@@ -67,7 +67,21 @@ pub(crate) async fn build(session: &mut Session, mut guard: Guard, oldest: Bound
     let now = server.now.max(clock::now());
     guard.state.use_filter(filter, now, oldest);
     statements.extend(guard.save_sql());
-    execute_scan(session, &guard.parent, statements).await
+    execute_scan(session, &guard.parent, statements).await?;
+
+    set_hint_bits(session, &guard.parent, &table).await;
+    Ok(())
+}
+
+/// Reads a filter that has just been committed, which sets the hint bits of all its rows at once.
+/// Otherwise the guard sets them one by one, and the same pages are written again after each
+/// checkpoint. With 70 days and data checksums, that was half of all WAL.
+async fn set_hint_bits(session: &mut Session, inbox: &Parent, filter: &QualifiedName) {
+    let query = sql!("select count(fingerprints) from {filter}", filter);
+    // The filter is in use already, so a failure must not make the step build it again.
+    if let Err(error) = scan_value::<i64>(session, inbox, query).await {
+        tracing::debug!(%error, %filter, "could not read the new filter");
+    }
 }
 
 /// Fails if a filter cannot be built from all days within `temp_file_limit`. If that is in doubt,
