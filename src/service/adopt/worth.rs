@@ -59,7 +59,9 @@ pub(crate) enum Recommendation {
     No,
     #[strum(to_string = "Yes, if the cleanup, the vacuum or the WAL of this table is in your way.")]
     Yes,
-    #[strum(to_string = "Yes for its vacuum and its WAL. To save reads too, add memory.")]
+    #[strum(
+        to_string = "Yes for its vacuum and its WAL. To save most of its reads too, add memory."
+    )]
     YesWithMoreMemory,
     #[strum(to_string = "Unknown: the table has no statistics. Run `analyze` on it first.")]
     Unknown,
@@ -149,8 +151,8 @@ fn weigh_memory(volume: Volume, shared_buffers_bytes: i64) -> Worth {
 
     if volume.ordinary_index_bytes() <= shared_buffers_bytes {
         reasons.push(format!(
-            "The index of an ordinary table needs about {}, which fits too. So expect fewer \
-             writes, but no fewer reads.",
+            "The index of an ordinary table needs about {}, which fits too. So the gain is \
+             mostly in writes and WAL.",
             format::bytes(volume.ordinary_index_bytes()),
         ));
     }
@@ -223,7 +225,7 @@ mod tests {
             let reasons = worth.reasons.join(" ");
             assert_eq!(worth.recommendation, expected, "{reasons}");
             assert_eq!(
-                reasons.contains("no fewer reads"),
+                reasons.contains("which fits too"),
                 is_index_in_memory,
                 "{reasons}"
             );

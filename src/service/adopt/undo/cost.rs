@@ -12,7 +12,7 @@ use crate::service::{
     postgres::{Role, Session, Sql, sql},
 };
 
-/// For the estimate. It is less than docs/performance.md has measured on a busy server.
+/// For the estimate. It is a tenth of what docs/performance.md has measured, for a busy server.
 const ROWS_PER_SECOND: i64 = 5_000;
 
 /// The rows that are in other days than the one that becomes the ordinary table.

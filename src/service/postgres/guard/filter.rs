@@ -75,7 +75,7 @@ pub(crate) async fn build(session: &mut Session, mut guard: Guard, oldest: Bound
 
 /// Reads a filter that has just been committed, which sets the hint bits of all its rows at once.
 /// Otherwise the guard sets them one by one, and the same pages are written again after each
-/// checkpoint. With 70 days and data checksums, that was half of all WAL.
+/// checkpoint. With 70 days and data checksums, that was two thirds of all WAL.
 async fn set_hint_bits(session: &mut Session, inbox: &Parent, filter: &QualifiedName) {
     let query = sql!("select count(fingerprints) from {filter}", filter);
     // The filter is in use already, so a failure must not make the step build it again.
