@@ -126,7 +126,7 @@ class Simulation:
         self.samples.append(dict(zip(names, map(int, figures.split("|")))))
 
     def counters(self, sql):
-        """All I/O of the server so far, by any process."""
+        """The server's I/O so far, by any process. A new page counts once it is written."""
         # The checkpointer reports its writes after a checkpoint, and so before the next one ends.
         figures = sql("checkpoint", "checkpoint", "select pg_stat_force_next_flush()", f"""
             select pg_current_wal_insert_lsn() - '0/0',

@@ -53,8 +53,10 @@ def count_table(comparison, table):
               YESTERDAY: today - comparison.per_day}
     if table is PARTMAN:  # it recognises no duplicate
         firsts = {NEW: firsts[NEW]}
-    # So that no session pays for reading a page, or for its first change after a checkpoint.
-    comparison.warm(table)
+    # So that no session pays for reading a page.
+    comparison.server.sql("""
+        select sum(pg_prewarm(oid)) from pg_class
+        where relnamespace = current_schema::regnamespace and relkind in ('i', 'r')""", table=table)
     return {kind: count_message(comparison.server, table, first, comparison.options.turn)
             for kind, first in firsts.items()}
 

@@ -80,7 +80,7 @@ def render_days(results, folder):
         by_period("Pages written", "written"),
         by_period("kB of WAL", "wal", scale=1 / 1000),
         section("Vacuum, size and duplicates, for 1,000 messages a day", {
-            "pages that vacuum reads": in_all_periods("vacuum_read"),
+            "vacuum's buffer accesses": in_all_periods("vacuum_read"),
             "pages that it dirties": in_all_periods("vacuum_dirtied"),
             "most dead rows": peak("dead", 1000),
             "largest size, kB": peak("bytes", 1),

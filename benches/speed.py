@@ -1,6 +1,6 @@
 """Times inserts. An ordinary table and its rivals take turns on one server, at noon.
 
-Then come nights, in which the service builds a filter while messages go on.
+With --nights, nights follow, in which the service builds a filter while messages go on.
 """
 import contextlib
 import os
@@ -32,6 +32,7 @@ UPDATE = f"""
     update inbox set topic = 'done' where message_id = {tables.RANDOM.values.format(NUMBER)};"""
 
 SORTED = "order by 1, 2"
+BATCH_TURN_FACTOR = 10  # batches are so fast that a usual turn would be over at once
 CONTROL_SECONDS = 30  # the most time for which messages are watched after a night's run
 
 
@@ -116,7 +117,7 @@ class Comparison:
 
     def take_turn(self, table, load, run):
         options, first = self.options, self.next_number[table]
-        messages = options.turn
+        messages = options.turn * (BATCH_TURN_FACTOR if load.batch > 1 else 1)
         if load.is_replay:  # a duplicate moves to today, so each can be used once
             messages = min(messages, self.per_day // options.runs)
             first = (self.retention - 1) * self.per_day + run * messages
@@ -239,6 +240,8 @@ def measure(options):
         raise SystemExit(f"a day has too few messages for all turns: use --messages {least}")
     Server.baseline = options.baseline and options.baseline.resolve()
     loads = choose_loads(options)
+    if not loads:
+        raise SystemExit("--baseline needs a load with random UUIDs, such as `--loads new`")
     compared = [tables.INBOXD, *(table for load in loads for table in load.compared)]
     results = {}
     for retention in options.retention:

@@ -9,7 +9,7 @@ from pathlib import Path
 from server import wait
 
 RECIPES = Path(__file__).resolve().parent / "recipes"
-# pg_partman is plain SQL, so any version of the server can load Debian's package.
+# pg_partman is plain SQL, so PostgreSQL 18 can load Debian's package for 15.
 PARTMAN_FILES = "/usr/share/postgresql/15"
 OTHER_COLUMNS = "topic varchar(255) not null, processed_at timestamptz not null default now()"
 

@@ -1,11 +1,12 @@
 -- daily: creates today and tomorrow for an inbox by hand, and drops the expired days. It blocks no
 -- insert. Run it with `psql -v retention=7 -f daily.sql`.
+\set ON_ERROR_STOP on
 
 -- A day that will be dropped gains nothing from the vacuum after inserts.
-select
-  format('create table %I (like inbox including all) '
-    'with (autovacuum_vacuum_insert_threshold = -1)', name),
-  format('alter table inbox attach partition %I for values from (%L) to (%L)', name, day, day + 1)
+select format(
+  'create table %1$I (like inbox including all) with (autovacuum_vacuum_insert_threshold = -1);
+   alter table inbox attach partition %1$I for values from (%2$L) to (%3$L)',
+  name, day, day + 1)
 from unnest(array[current_date, current_date + 1]) as day,
   to_char(day, '"inbox_"YYYY_MM_DD') as name
 where to_regclass(name) is null

@@ -17,6 +17,8 @@ begin
 
   -- A second delivery waits here until the first has ended. The search then sees its row.
   perform pg_advisory_xact_lock(uuid_hash_extended(new.message_id, 0));
+  -- `order by inbox_day desc` would save a recent duplicate up to a third of its instructions. But
+  -- it adds 5 % to those of a new id, and nearly all ids are new.
   perform from inbox where message_id = new.message_id limit 1;
   if found then
     return null;

@@ -23,6 +23,10 @@ const MANY_ROWS_PER_DAY: i64 = 1_000_000;
 /// An adoption is recommended from this number of rows within the retention on.
 const MANY_ROWS: i64 = 10_000_000;
 
+/// With more rows within the retention, the filter's build comes close to its time limit on the
+/// machine of docs/performance.md.
+const MOST_ROWS_FOR_FILTER: i64 = 400_000_000;
+
 /// A smaller table has fewer than [`MANY_ROWS_PER_DAY`] rows, whatever its statistics are.
 const SMALL_TABLE_BYTES: i64 = 30_000_000;
 
@@ -88,7 +92,7 @@ pub(super) async fn assess(
 
     let usage: Usage = session.describe(sql_file!("catalog/usage"), table).await?;
     let retention = settings.apply_to(&Policy::default()).retention;
-    // Without a retention, the rows of one day decide.
+    // The default policy has a retention, so the fallback is never used.
     let days = retention.map_or(1, |time| time.as_secs().div_ceil(SECONDS_PER_DAY));
     let volume = usage.volume(&inbox.key.names(), days.cast_signed());
     Ok(Some(recommend(&usage, volume, inbox.partition_by)))
@@ -114,6 +118,13 @@ fn recommend(usage: &Usage, volume: Volume, partition_by: PartitionBy) -> Worth 
                 reasons: Vec::new(),
             },
         };
+        if partition_by == PartitionBy::InboxDay
+            && volume.retained_messages() > MOST_ROWS_FOR_FILTER
+        {
+            let warning = "With this many rows, the build of the filter may exceed its limit of \
+                           15 minutes. Try it at full size first.";
+            worth.reasons.push(warning.into());
+        }
         let costs = "docs/performance.md shows what an inbox saves, and what it costs.";
         worth.reasons.insert(0, size);
         worth.reasons.push(costs.into());
@@ -133,16 +144,18 @@ fn recommend(usage: &Usage, volume: Volume, partition_by: PartitionBy) -> Worth 
     }
 }
 
-/// The answer for a table that is large enough. An inbox always saves vacuum and WAL. It saves
-/// reads if it fits into `shared_buffers`, and the index of an ordinary table does not.
+/// The answer for a table that is large enough. With random keys, an inbox saves vacuum and WAL
+/// whatever the memory. It saves most reads if it fits into `shared_buffers`, and the index of an
+/// ordinary table does not.
 fn weigh_memory(volume: Volume, shared_buffers_bytes: i64) -> Worth {
     let mut reasons = vec![format!(
-        "An inbox needs about {} of shared_buffers, for today's index and the filter. The server \
-         has {} for all its tables.",
+        "With random keys, an inbox needs about {} of shared_buffers, for today's index and the \
+         filter. The server has {} for all its tables.",
         format::bytes(volume.inbox_bytes()),
         format::bytes(shared_buffers_bytes),
     )];
     if volume.inbox_bytes() > shared_buffers_bytes {
+        reasons.push("With far too little, an inbox can read more than an ordinary table.".into());
         return Worth {
             recommendation: Recommendation::YesWithMoreMemory,
             reasons,
@@ -197,6 +210,20 @@ mod tests {
             };
             let worth = recommend(&usage, usage.volume(&[], days), PartitionBy::InboxDay);
             assert_eq!(worth.recommendation, expected, "{rows} in {days} days");
+        }
+    }
+
+    #[test]
+    fn a_filter_that_may_take_too_long_to_build_is_mentioned() {
+        for (days, partition_by, is_mentioned) in [
+            (8, PartitionBy::InboxDay, false),
+            (9, PartitionBy::InboxDay, true),
+            (9, PartitionBy::MessageId, false),
+        ] {
+            let usage = usage_of(0, Some(50_000_000));
+            let worth = recommend(&usage, usage.volume(&[], days), partition_by);
+            let reasons = worth.reasons.join(" ");
+            assert_eq!(reasons.contains("15 minutes"), is_mentioned, "{reasons}");
         }
     }
 
