@@ -110,25 +110,20 @@ fn recommend(usage: &Usage, volume: Volume, partition_by: PartitionBy) -> Worth 
     );
 
     if volume.per_day >= MANY_ROWS_PER_DAY || volume.retained_messages() >= MANY_ROWS {
-        let mut worth = match partition_by {
-            PartitionBy::InboxDay => weigh_memory(volume, usage.shared_buffers_bytes),
-            // There is no filter, and ascending ids use only the newest pages of the index.
-            PartitionBy::MessageId => Worth {
-                recommendation: Recommendation::Yes,
-                reasons: Vec::new(),
-            },
-        };
-        if partition_by == PartitionBy::InboxDay
-            && volume.retained_messages() > MOST_ROWS_FOR_FILTER
-        {
-            let warning = "With this many rows, the build of the filter may exceed its limit of \
-                           15 minutes. Try it at full size first.";
-            worth.reasons.push(warning.into());
+        let mut reasons = vec![size];
+        let mut recommendation = Recommendation::Yes;
+        // A UUIDv7 inbox has no filter, and its ids use only the newest pages of the index.
+        if partition_by == PartitionBy::InboxDay {
+            let memory = weigh_memory(volume, usage.shared_buffers_bytes);
+            recommendation = memory.recommendation;
+            reasons.extend(memory.reasons);
+            reasons.extend(slow_filter_warning(volume));
         }
-        let costs = "docs/performance.md shows what an inbox saves, and what it costs.";
-        worth.reasons.insert(0, size);
-        worth.reasons.push(costs.into());
-        worth
+        reasons.push("docs/performance.md shows what an inbox saves, and what it costs.".into());
+        Worth {
+            recommendation,
+            reasons,
+        }
     } else if usage.is_analyzed || usage.table_bytes < SMALL_TABLE_BYTES {
         let advice =
             "A nightly DELETE is simpler, and inserts are faster: see docs/alternatives.md.";
@@ -173,6 +168,12 @@ fn weigh_memory(volume: Volume, shared_buffers_bytes: i64) -> Worth {
         recommendation: Recommendation::Yes,
         reasons,
     }
+}
+
+fn slow_filter_warning(volume: Volume) -> Option<String> {
+    let warning = "With this many rows, the build of the filter may exceed its limit of 15 \
+                   minutes. Try it at full size first.";
+    (volume.retained_messages() > MOST_ROWS_FOR_FILTER).then(|| warning.into())
 }
 
 #[cfg(test)]
