@@ -1,25 +1,38 @@
--- filter: fills the filter table with one row per hash bucket, holding 4 bytes of each message's
--- hash. An overfull bucket gets no row, and the guard then searches the partitions instead.
+-- filter: fills a new filter table with the segments that it keeps of the previous filter, and with
+-- 4 bytes of the hash of each message that it adds. src/service/inbox/filter.rs has the layout.
+--
+-- An overfull bucket gets no row, and the guard then searches the partitions instead. The join is
+-- an inner join, so that such a bucket stays missing in every copy.
+set local enable_hashagg = off;  -- one sort needs less temporary space, and orders the buckets
+
 insert into {filter} (bucket, fingerprints)
 select bucket, together
-from generate_series(0, {last_bucket}) as bucket
-left join {base} as known using (bucket)
-left join (
-  select
-    hash & {last_bucket} as bucket,
-    string_agg(substring(int8send(hash) for 4), '') as fingerprints
+from (
+  select bucket, string_agg(fingerprint, '') as added
   from (
-    select {hash} as hash from {inbox} as stored where inbox_day >= {from} and inbox_day < {until}
-  ) as messages
-  group by 1
-) as added using (bucket)
-cross join byteacat(coalesce(known.fingerprints, ''), coalesce(added.fingerprints, '')) as together
+    select hash & {last_bucket}, substring(int8send(hash) for 4)
+    from (select {hash} as hash from {inbox} as stored where {is_added}) as messages
+    union all
+    select generate_series(0, {last_bucket}::bigint), ''
+  ) as fingerprints (bucket, fingerprint)
+  group by bucket
+) as new
+-- With `offset 0`, the previous filter is read bucket by bucket, and is neither hashed nor sorted.
+-- If the new filter has more buckets, each begins with all of the bucket that it was split from.
+cross join lateral (
+  select {kept} || added || {new_ends} as together
+  from (
+    select fingerprints, array[{ends}] as ends
+    from {base} as base where base.bucket = new.bucket & {last_bucket_of_base} offset 0
+  ) as known
+  offset 0
+) as copied
 where case
   when octet_length(together) >= 7600 then false  -- a row must fit into a page
   when bucket = 0 or bucket % 1024 > 0 then true
-  -- Throttle the build, because a burst of WAL delays every other commit. A pause after about 500
-  -- kB limits it to about 25 MB/s. All pauses together take at most 120 s.
-  else pg_sleep(least(0.02, 120.0 * 1024 / ({last_bucket} + 1))) is not null
+  -- Throttle the build to about 25 MB/s, because a burst of WAL delays every other commit. This
+  -- bucket stands for the last 1,024, each of which has about 60 bytes of overhead.
+  else pg_sleep((octet_length(together) + 60) * 1024 / 25e6) is not null
 end;
 
 create index on {filter} (bucket);

@@ -4,9 +4,9 @@
 /// The width of a UUID, which is assumed for a column without statistics.
 pub(super) const UUID_BYTES: i64 = 16;
 
-/// A fingerprint has 4 bytes. But the filter keeps those of expired messages until it is full, and
-/// the benchmark has measured 5 to 13 bytes for each retained message.
-const FILTER_BYTES_PER_MESSAGE: i64 = 10;
+/// A fingerprint has 4 bytes. The rest is for the buckets and their index, and for the messages
+/// that have expired but are still in the filter.
+const FILTER_BYTES_PER_MESSAGE: i64 = 7;
 
 /// The messages of an inbox.
 #[derive(Debug, Clone, Copy)]
@@ -51,10 +51,10 @@ mod tests {
     #[test]
     fn the_memory_follows_from_the_rate_the_retention_and_the_key() {
         for (per_day, retention_days, key_bytes, expected_megabytes) in [
-            (3_000_000, 7, UUID_BYTES, 360),
-            (50_000_000, 7, UUID_BYTES, 6_000),
-            (3_000_000, 70, UUID_BYTES, 2_250),
-            (1_000_000, 7, 36, 150),
+            (3_000_000, 7, UUID_BYTES, 297),
+            (50_000_000, 7, UUID_BYTES, 4_950),
+            (3_000_000, 70, UUID_BYTES, 1_620),
+            (1_000_000, 7, 36, 129),
         ] {
             let volume = Volume {
                 per_day,

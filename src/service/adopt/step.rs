@@ -7,11 +7,15 @@ use serde::Serialize;
 use crate::service::{
     error::{ErrorKind, Result},
     inbox::Parent,
-    postgres::{Part, Role, Script, Session, Sql, advisory_locks, ddl::lock_limits, retries, sql},
+    postgres::{
+        Part, Role, Script, Session, Sql, advisory_locks, ddl::lock_limits, retries, scan_limit,
+        sql,
+    },
 };
 
-/// Building an index and reading the old rows can take hours, and block no insert.
-pub(super) const ONLINE_TIMEOUT: Duration = Duration::from_secs(24 * 60 * 60);
+/// An online step blocks no insert, so it may wait this long for other transactions. The time for
+/// reading the table's rows is added when the step is applied.
+const ONLINE_TIMEOUT: Duration = Duration::from_secs(24 * 60 * 60);
 
 /// Inserts queue behind a wait for an exclusive lock, so each wait is short and is repeated.
 pub(super) const LOCK_RETRIES: usize = 50;
@@ -86,7 +90,11 @@ end $body$",
     /// because its wait for the lock is short.
     pub(super) async fn apply(&self, session: &mut Session, table: &Parent) -> Result<()> {
         let max_retries = if self.is_exclusive { LOCK_RETRIES } else { 0 };
-        match retries::execute(session, &self.script, table, max_retries).await {
+        let mut script = self.script.clone();
+        let scan = scan_limit::of_table(session, table).await?;
+        script.statement_timeout = (script.statement_timeout + scan).min(scan_limit::LONGEST);
+
+        match retries::execute(session, &script, table, max_retries).await {
             Ok(()) => Ok(()),
             Err(error) if error.kind == ErrorKind::Busy => {
                 Err(error.context(&self.title).with_hint(BUSY_HINT))

@@ -4,7 +4,7 @@ use super::report::Finding;
 use crate::service::{
     error::Result,
     inbox::{Identifier, Parent},
-    postgres::{Role, Session, sql, sql_file},
+    postgres::{Role, Session, scan_limit, sql, sql_file},
 };
 
 /// The number of ids that are checked. That is all of them in a table that an adoption partitions.
@@ -16,10 +16,12 @@ pub(super) async fn check_retention(
     session: &mut Session,
     table: &Parent,
 ) -> Result<Option<Finding>> {
-    let query = sql!("select exists (select from {table})", table = table.name);
-    let has_rows: bool = session
-        .fetch_value(&Role::owner(&table.owner), query)
-        .await?;
+    let query = sql!(
+        "select to_json(exists (select from {table}))",
+        table = table.name
+    );
+    // A table that a `delete` has emptied is read to its end.
+    let has_rows: bool = scan_limit::fetch_json(session, table, query).await?;
     if !has_rows {
         return Ok(None);
     }

@@ -23,10 +23,6 @@ const MANY_ROWS_PER_DAY: i64 = 1_000_000;
 /// An adoption is recommended from this number of rows within the retention on.
 const MANY_ROWS: i64 = 10_000_000;
 
-/// With more rows within the retention, the filter's build comes close to its time limit on the
-/// machine of docs/performance.md.
-const MOST_ROWS_FOR_FILTER: i64 = 400_000_000;
-
 /// A smaller table has fewer than [`MANY_ROWS_PER_DAY`] rows, whatever its statistics are.
 const SMALL_TABLE_BYTES: i64 = 30_000_000;
 
@@ -117,7 +113,6 @@ fn recommend(usage: &Usage, volume: Volume, partition_by: PartitionBy) -> Worth 
             let memory = weigh_memory(volume, usage.shared_buffers_bytes);
             recommendation = memory.recommendation;
             reasons.extend(memory.reasons);
-            reasons.extend(slow_filter_warning(volume));
         }
         reasons.push("docs/performance.md shows what an inbox saves, and what it costs.".into());
         Worth {
@@ -170,12 +165,6 @@ fn weigh_memory(volume: Volume, shared_buffers_bytes: i64) -> Worth {
     }
 }
 
-fn slow_filter_warning(volume: Volume) -> Option<String> {
-    let warning = "With this many rows, the build of the filter may exceed its limit of 15 \
-                   minutes. Try it at full size first.";
-    (volume.retained_messages() > MOST_ROWS_FOR_FILTER).then(|| warning.into())
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -215,33 +204,19 @@ mod tests {
     }
 
     #[test]
-    fn a_filter_that_may_take_too_long_to_build_is_mentioned() {
-        for (days, partition_by, is_mentioned) in [
-            (8, PartitionBy::InboxDay, false),
-            (9, PartitionBy::InboxDay, true),
-            (9, PartitionBy::MessageId, false),
-        ] {
-            let usage = usage_of(0, Some(50_000_000));
-            let worth = recommend(&usage, usage.volume(&[], days), partition_by);
-            let reasons = worth.reasons.join(" ");
-            assert_eq!(reasons.contains("15 minutes"), is_mentioned, "{reasons}");
-        }
-    }
-
-    #[test]
     fn an_inbox_saves_reads_only_if_it_fits_into_memory_and_the_ordinary_index_does_not() {
         use PartitionBy::{InboxDay, MessageId};
         use Recommendation::{Yes, YesWithMoreMemory};
 
-        // The inbox needs 6 GB, and the ordinary index 17.5 GB.
+        // The inbox needs 4.95 GB, and the ordinary index 17.5 GB.
         let volume = Volume {
             per_day: 50_000_000,
             retention_days: 7,
             key_bytes: UUID_BYTES,
         };
         for (gigabytes, partition_by, expected, is_index_in_memory) in [
-            (5, InboxDay, YesWithMoreMemory, false),
-            (6, InboxDay, Yes, false),
+            (4, InboxDay, YesWithMoreMemory, false),
+            (5, InboxDay, Yes, false),
             (18, InboxDay, Yes, true),
             (1, MessageId, Yes, false),
         ] {

@@ -171,10 +171,13 @@ async fn acknowledge(context: &Context, options: &Acknowledge) -> Result<Output>
 async fn repair_and_run(context: &Context, arguments: &Arguments) -> Result<Output> {
     repair::repair(context).await?;
     // With `--json`, standard error has only JSON lines.
-    if !arguments.json {
-        print_note("inboxd: the guard is installed. Building the filter reads all days.");
-    }
-    let record = run::run_after_repair(context).await?;
+    let show_progress: fn(&str) = if arguments.json {
+        run::log_progress
+    } else {
+        |line| print_note(format!("inboxd: {line}"))
+    };
+    show_progress("the guard is installed. Rebuilding the filter reads all closed partitions.");
+    let record = run::run_after_repair(context, show_progress).await?;
     check_after_run(context, &record, exit_code::of_repair).await
 }
 

@@ -141,6 +141,11 @@ fn status_table(inboxes: &[InboxView]) -> String {
     for inbox in inboxes {
         let _ = writeln!(table, "{}", status_cells(inbox).join("\t"));
     }
+    for inbox in inboxes {
+        if let Some(progress) = inbox.filter_progress {
+            let _ = writeln!(table, "{}: {progress} so far.", inbox.name);
+        }
+    }
     let aligned = table.into_inner().unwrap_or_default();
     String::from_utf8_lossy(&aligned).into_owned()
 }

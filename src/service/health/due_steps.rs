@@ -57,7 +57,8 @@ impl<'a> DueSteps<'a> {
             self.postponed_removals_problem()
                 .or_else(|| self.blocked_removal_problem())
                 .or_else(|| self.blocked_filter_removal_problem()),
-            self.outdated_filter_problem(),
+            self.outdated_filter_problem()
+                .or_else(|| self.missing_buckets_problem()),
         ];
         problems.into_iter().flatten().collect()
     }
@@ -281,7 +282,8 @@ impl<'a> DueSteps<'a> {
 
         let summary = "the duplicate filter is out of date";
         let problem = Problem::warning(ProblemKind::Filter, summary).detail(
-            "Duplicates are still detected, but inserts are slower and open days do not expire.",
+            "Duplicates are still detected and closed partitions still expire, but inserts are \
+             slower.",
         );
         let mut problem = self.with_cause_and_remedy(Phase::Close, problem);
         // During a pause nothing is retried, so the remedy to resume stays.
@@ -294,6 +296,25 @@ impl<'a> DueSteps<'a> {
                 time(retry.at)
             ));
         }
+        Some(problem)
+    }
+
+    /// Warns if many buckets of the filter have overflowed. Only a rebuild brings them back.
+    fn missing_buckets_problem(&self) -> Option<Problem> {
+        let filter = self.inbox.filter()?;
+        if !filter.misses_many_buckets() {
+            return None;
+        }
+
+        let detail = format!(
+            "{} of its {} buckets have overflowed. Duplicates are still detected, but an insert \
+             that belongs to one of those buckets searches all partitions, which is slower.",
+            filter.missing_buckets, filter.buckets
+        );
+        let repair = self.inboxd.with("repair").with_inbox(self.inbox.name());
+        let problem = Problem::warning(ProblemKind::Filter, "the duplicate filter is overfull")
+            .detail(detail)
+            .remedy(format!("Run {repair} to rebuild the filter."));
         Some(problem)
     }
 

@@ -9,7 +9,7 @@ use utoipa::ToSchema;
 use super::{PartitionView, Problem, Status};
 use crate::service::{
     format,
-    inbox::{Day, Inbox, PartitionBy, Policy, QualifiedName, Stage},
+    inbox::{Day, FilterProgress, Inbox, PartitionBy, Policy, QualifiedName, Stage},
     plan::{Action, plan},
     postgres::catalog::statistics::StatisticsByTable,
     run::Observation,
@@ -60,6 +60,8 @@ pub(crate) struct InboxView {
     pub(crate) vacuums: Option<i64>,
     /// The messages that an exposure has doubled, until an operator acknowledges them.
     pub(crate) doubled_messages: i64,
+    /// How far the build of the duplicate filter has come. `None` if the filter is complete.
+    pub(crate) filter_progress: Option<FilterProgress>,
     /// The days that an operator has protected from removal with a hold, each with its reason.
     #[schema(value_type = Object)]
     pub(crate) holds: BTreeMap<Day, String>,
@@ -132,6 +134,7 @@ impl InboxView {
             dead_rows: attached.iter().map(|day| day.dead_rows).sum(),
             vacuums: attached.iter().map(|day| day.vacuums).sum(),
             doubled_messages: inbox.doubled.messages,
+            filter_progress: inbox.filter_progress(),
             holds,
             partitions: attached,
             ..Self::default()

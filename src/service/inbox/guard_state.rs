@@ -10,7 +10,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use chrono::{DateTime, Utc};
 use serde::{Deserialize, Serialize};
 
-use super::{Bound, Day, Range, Relation, marker};
+use super::{Bound, Day, Filter, Range, marker};
 
 /// The guard's sequence normally holds the latest day with inserts. It is set to this value, later
 /// than any real day, when rows were inserted without the check for duplicates.
@@ -33,7 +33,7 @@ pub(crate) struct GuardState {
     /// The days that the guard checks for rows which an old snapshot cannot see. A day is added
     /// here before inserts may use it.
     pub(crate) known_days: BTreeSet<Day>,
-    /// The table of key hashes of the closed days. Without it, the guard searches all partitions.
+    /// The table of key hashes of the closed days. The guard searches the days that it lacks.
     pub(crate) filter: Option<Filter>,
     /// Whether `inboxd repair` asked for a new filter. It is built even if maintenance is paused.
     pub(crate) is_filter_requested: bool,
@@ -71,8 +71,13 @@ impl GuardState {
     /// The day whose inserts may take the guard's fast path. `None` unless the filter covers all
     /// closed days.
     pub(crate) fn fast_day(&self) -> Option<Day> {
-        let until = self.filter.as_ref()?.until;
-        (until == self.closed_before).then_some(until)
+        self.has_complete_filter().then_some(self.closed_before)
+    }
+
+    /// Whether the filter covers all closed days. It does not during a rebuild.
+    pub(crate) fn has_complete_filter(&self) -> bool {
+        let filter = self.filter.as_ref();
+        filter.is_some_and(|filter| filter.until == self.closed_before)
     }
 
     /// The newest day in the filter, usually yesterday. `None` if the guard does not know that day.
@@ -138,15 +143,25 @@ impl GuardState {
         self.closed_before = self.open.first_open;
     }
 
-    /// Step 3 of closing past days: the guard starts to use the filter that was built from them.
+    /// Step 3 of closing past days: their retention starts, because their last writer has ended.
     /// Closing times before `oldest`, the start of the oldest partition, are discarded.
-    pub(crate) fn use_filter(&mut self, filter: Filter, now: DateTime<Utc>, oldest: Bound) {
-        self.closings.entry(filter.until).or_insert(now);
+    pub(crate) fn record_closing(&mut self, now: DateTime<Utc>, oldest: Bound) {
+        self.closings.entry(self.closed_before).or_insert(now);
         self.closings
             .retain(|day, _| Bound::At(day.start()) > oldest);
+    }
 
+    /// Whether all three steps of closing the days before `until` are done.
+    pub(crate) fn has_closed(&self, until: Day) -> bool {
+        self.closed_before >= until && self.closings.contains_key(&self.closed_before)
+    }
+
+    /// Makes the guard use a new filter. A requested rebuild ends once that covers all closed days.
+    pub(crate) fn use_filter(&mut self, filter: Filter) {
         self.filter = Some(filter);
-        self.is_filter_requested = false;
+        if self.has_complete_filter() {
+            self.is_filter_requested = false;
+        }
     }
 
     /// Reopens the days from `day` on, which were closed too early because the clock was ahead.
@@ -195,50 +210,6 @@ impl OpenDays {
     /// The day that new rows get: today, clamped to the open days.
     pub(crate) fn current(self, today: Day) -> Day {
         today.max(self.first_open).min(self.last_day)
-    }
-}
-
-/// A table with a hash of each key in the days before `until`.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Deserialize, Serialize)]
-pub(crate) struct Filter {
-    /// The suffix of the filter's table name, such as 3 for `inbox_filter_3`.
-    pub(crate) number: u32,
-    pub(crate) buckets: i64,
-    pub(crate) until: Day,
-    /// Each partition's `Relation::attachment` when the filter was built, to detect a re-attach.
-    pub(crate) attachments: Vec<String>,
-    /// The latest future day that had rows when the guard was last reset, as [`Day::number`], or 0.
-    pub(crate) latest_day: i64,
-}
-
-impl Filter {
-    /// Whether the range includes closed days, whose keys the guard looks up in this filter.
-    pub(crate) fn covers(&self, range: Range) -> bool {
-        range.from < Bound::At(self.until.start())
-    }
-
-    /// Whether all partitions were attached after the filter was built, as after a restore or
-    /// `pg_upgrade`. Both copy the filter together with the partitions, so it is still correct.
-    pub(crate) fn is_restored(&self, partitions: &[Relation]) -> bool {
-        !partitions
-            .iter()
-            .any(|partition| self.was_built_with(partition))
-    }
-
-    /// Whether the partition has stayed attached since the filter was built.
-    fn was_built_with(&self, partition: &Relation) -> bool {
-        // The rest of an attachment is the version of the guard's trigger, which is ignored here.
-        let prefix = format!("{}/", partition.attach_version);
-        self.attachments.iter().any(|old| old.starts_with(&prefix))
-    }
-
-    /// Whether a partition may have rows that bypassed the guard since this filter was built.
-    pub(crate) fn misses(&self, partition: &Relation) -> bool {
-        let has_changed = !self.attachments.contains(&partition.attachment());
-        // A default partition has no range, and can hold rows of any day.
-        let has_closed_days = partition.range().is_none_or(|range| self.covers(range));
-        // A build records no partition whose detach has begun, so that one always looks changed.
-        has_changed && has_closed_days && !partition.is_detach_pending
     }
 }
 
@@ -310,18 +281,18 @@ mod tests {
 
     #[test]
     fn a_day_keeps_the_time_at_which_it_was_first_closed() {
-        let filter = |until| Filter {
-            until: day(until),
-            ..Filter::default()
+        let close = |state: &mut GuardState, until, oldest| {
+            state.closed_before = day(until);
+            state.record_closing(at(until, 9), oldest);
         };
         cases! {
             given state = healthy_state();
             check [19, 21, 22].map(|number| state.closed_at(day(number).into()));
 
             unchanged() => [Some(at(20, 0)), Some(at(22, 0)), None];
-            state.use_filter(filter(22), at(22, 9), Bound::Min)
+            close(&mut state, 22, Bound::Min)
                 => [Some(at(20, 0)), Some(at(22, 0)), None];
-            state.use_filter(filter(23), at(23, 9), Bound::At(at(20, 0)))
+            close(&mut state, 23, Bound::At(at(20, 0)))
                 => [Some(at(21, 0)), Some(at(22, 0)), Some(at(23, 9))];
             state.accept_from(day(21)) => [Some(at(20, 0)), None, None];
         }

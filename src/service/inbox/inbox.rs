@@ -3,9 +3,9 @@
 use chrono::{DateTime, Utc};
 
 use super::{
-    Bound, Column, DAY_COLUMN, Day, Defect, Doubled, Filter, GuardDefect, GuardState, Identifier,
-    Key, ObjectNames, Owner, Parent, Partition, PartitionBy, Policy, QualifiedName,
-    ReplicaIdentity, Settings, Stage, StoredPolicy, marker,
+    Bound, Column, DAY_COLUMN, Day, Defect, Doubled, Filter, FilterProgress, GuardDefect,
+    GuardState, Identifier, Key, ObjectNames, Owner, Parent, Partition, PartitionBy, Policy,
+    QualifiedName, ReplicaIdentity, Settings, Stage, StoredPolicy, marker,
 };
 
 /// Everything that the planner and the health checks know about one inbox.
@@ -110,6 +110,25 @@ impl Inbox {
     /// The guard's filter of key hashes. `None` if there is no guard, or it searches all days.
     pub(crate) fn filter(&self) -> Option<&Filter> {
         self.guard.as_ref()?.filter.as_ref()
+    }
+
+    /// How far the build of the filter has come. `None` if it covers all closed partitions.
+    pub(crate) fn filter_progress(&self) -> Option<FilterProgress> {
+        let closed_before = self.guard.as_ref()?.closed_before.start();
+        let mut progress = FilterProgress::default();
+        for day in self
+            .attached()
+            .filter(|day| day.range.ends_by(closed_before))
+        {
+            progress.closed_partitions += 1;
+            if self
+                .filter()
+                .is_some_and(|filter| filter.covers_all_of(day.range))
+            {
+                progress.covered_partitions += 1;
+            }
+        }
+        (progress.covered_partitions < progress.closed_partitions).then_some(progress)
     }
 
     /// The last day that the default of `inbox_day` chooses. `None` for a UUIDv7 inbox.

@@ -13,8 +13,9 @@ use super::Day;
 /// Every comment that inboxd writes starts with this text. Most partitions have only this text.
 pub(crate) const MARKER: &str = "Managed by inboxd";
 
-/// The format version of the stored policy and guard state. Both must state it.
-pub(crate) const VERSION: u32 = 1;
+/// The format version of the stored policy and guard state. Both must state it. Version 2
+/// divides the filter into segments, which a program of version 1 would lose.
+pub(crate) const VERSION: u32 = 2;
 
 /// Formats state as one line of an SQL comment: `Managed by inboxd: {JSON}`.
 pub(crate) fn encode(state: &impl Serialize) -> String {

@@ -5,6 +5,7 @@ mod day;
 mod defect;
 mod doubled;
 mod facts;
+mod filter;
 mod guard_state;
 #[expect(clippy::module_inception, reason = "a type is in the file of its name")]
 mod inbox;
@@ -26,7 +27,8 @@ pub(crate) use self::{
         Citus, Column, DAY_COLUMN, Descendant, Function, Index, OwnObjects, Owner, Parent,
         Publication, Relation, ReplicaIdentity, RoleFacts, SessionSetting, TableObject, Trigger,
     },
-    guard_state::{BYPASSED, Filter, GuardState, OpenDays},
+    filter::{Filter, FilterPlanner, FilterProgress, NextFilter, Segment},
+    guard_state::{BYPASSED, GuardState, OpenDays},
     inbox::Inbox,
     key::Key,
     marker::{MARKER, PartitionMarker},

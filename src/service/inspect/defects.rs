@@ -407,7 +407,7 @@ mod tests {
 
     #[test]
     fn a_table_that_is_not_partitioned_and_keyed_as_an_inbox_is_unfit() {
-        let newer = r#"Managed by inboxd: {"version": 2}"#;
+        let newer = r#"Managed by inboxd: {"version": 3}"#;
         cases! {
             given facts = Facts::guarded();
             check check_layout(&facts.table, None).err();

@@ -357,8 +357,8 @@ mod tests {
             facts.table.policy_comment = None => Some(DAY);
             facts.table.policy_comment = Some("The day of the insert".into()) => Some(DAY);
             { facts.table.policy_comment = None; facts.copy = None } => None;
-            edit_policy(&mut facts, r#""version":1"#, r#""version":2"#) => None;
-            edit_policy(&mut facts, r#","version":1"#, "") => None;
+            edit_policy(&mut facts, r#""version":2"#, r#""version":3"#) => None;
+            edit_policy(&mut facts, r#","version":2"#, "") => None;
             edit_policy(&mut facts, r#""ahead""#, r#""unknown":1,"ahead""#) => None;
             edit_policy(&mut facts, "3days", "3s") => None;
             edit_policy(&mut facts, "{", "") => None;

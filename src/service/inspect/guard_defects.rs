@@ -267,7 +267,7 @@ mod tests {
     #[test]
     fn a_guard_whose_state_cannot_be_read_is_installed_again() {
         let comment = Facts::guarded().function("guard").comment.clone().unwrap();
-        let without_version = comment.replace(r#","version":1"#, "");
+        let without_version = comment.replace(r#","version":2"#, "");
         cases! {
             given facts = Facts::guarded();
             check defects(&facts);

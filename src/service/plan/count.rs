@@ -14,8 +14,8 @@ pub(super) fn count_doubled(inbox: &Inbox, now: DateTime<Utc>) -> Option<Step> {
     if !inbox.doubled.is_count_due || inbox.can_store_twice(now) {
         return None;
     }
-    let needs_new_filter = inbox.filter().is_none() || guard::reset(inbox, now).is_some();
-    if needs_new_filter {
+    let has_complete_filter = inbox.guard.as_ref()?.has_complete_filter();
+    if !has_complete_filter || guard::reset(inbox, now).is_some() {
         return None;
     }
 
@@ -30,14 +30,17 @@ mod tests {
 
     fn guard_with_filter(today: Day) -> GuardState {
         let mut guard = GuardState::new(0, today);
-        guard.filter = Some(Filter::default());
+        guard.filter = Some(Filter {
+            until: today,
+            ..Filter::default()
+        });
         guard
     }
 
     #[test]
     fn a_count_waits_for_the_end_of_the_exposure_and_for_the_filter() {
         type Change = fn(&mut Inbox);
-        let cases: [(&str, Change, bool); 5] = [
+        let cases: [(&str, Change, bool); 6] = [
             ("after the repair", |_| {}, true),
             (
                 "without an exposure",
@@ -47,6 +50,11 @@ mod tests {
             (
                 "without a filter",
                 |inbox| inbox.guard.as_mut().unwrap().filter = None,
+                false,
+            ),
+            (
+                "during a rebuild",
+                |inbox| inbox.guard.as_mut().unwrap().filter = Some(Filter::default()),
                 false,
             ),
             (

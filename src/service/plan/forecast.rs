@@ -110,7 +110,8 @@ fn simulate_closing(inbox: &mut Inbox, until: Day, now: DateTime<Utc>) {
         guard.move_default_to(until);
         guard.refuse_past_days();
         let keep_all_closings = Bound::Min;
-        guard.use_filter(filter, closed_at, keep_all_closings);
+        guard.record_closing(closed_at, keep_all_closings);
+        guard.use_filter(filter);
     }
     inbox.set_retention_starts();
 }

@@ -22,11 +22,12 @@ use crate::service::inbox::{Inbox, Stage};
 ///    `removal_delay` found it expired, and the clocks of host and database agree. Its retention
 ///    counts from when it was closed to inserts, or from the end of its range if that is later.
 /// 8. A minute after midnight, past days are closed to inserts and their keys added to the filter.
-///    The filter that it replaces is removed. `run/standbys.rs` can postpone all removals.
+///    One step adds one segment, and is due until the filter covers all closed days. The filter
+///    that it replaces is removed. `run/standbys.rs` can postpone all removals.
 /// 9. Yesterday and tomorrow are frozen, if the server would vacuum them against wraparound.
 ///    Today is analysed once it has outgrown statistics that say it is almost empty.
 /// 10. While an undo has pinned the inbox to one day, rules 4 and 6 to 9 do not apply.
-/// 11. After an exposure, the doubled messages are counted as soon as the guard has a filter again.
+/// 11. After an exposure, the doubled messages are counted as soon as the filter is complete again.
 pub(crate) fn plan(inbox: &Inbox, conditions: Conditions) -> Vec<Step> {
     if conditions.is_paused {
         return plan_during_pause(inbox, conditions);
@@ -67,7 +68,7 @@ pub(crate) fn plan(inbox: &Inbox, conditions: Conditions) -> Vec<Step> {
 ///
 /// 1. Storing a policy that was lost or changed.
 /// 2. Undoing an unfinished removal.
-/// 3. Building a filter that an operator has asked for.
+/// 3. Building a filter that an operator has asked for, and removing those that its steps replace.
 /// 4. Counting doubled messages.
 fn plan_during_pause(inbox: &Inbox, conditions: Conditions) -> Vec<Step> {
     let mut steps = Vec::new();
@@ -86,6 +87,7 @@ fn plan_during_pause(inbox: &Inbox, conditions: Conditions) -> Vec<Step> {
     {
         steps.extend(guard::reset(inbox, conditions.now));
         steps.extend(guard::close(inbox, conditions.now));
+        steps.extend(guard::remove_old_filters(inbox));
     }
     steps.extend(count::count_doubled(inbox, conditions.now));
     steps

@@ -13,6 +13,7 @@ pub(crate) mod placeholders;
 pub(crate) mod remedy_sql;
 pub(crate) mod retries;
 mod role;
+pub(crate) mod scan_limit;
 mod script;
 pub(crate) mod standbys;
 pub(crate) mod steps;

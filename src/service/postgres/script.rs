@@ -9,9 +9,6 @@ pub(super) const LOCK_TIMEOUT: Duration = Duration::from_secs(2);
 
 pub(super) const STATEMENT_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// The timeout for statements that scan whole partitions.
-pub(super) const SCAN_TIMEOUT: Duration = Duration::from_secs(15 * 60);
-
 #[derive(Debug, Clone)]
 pub(crate) struct Script {
     pub(crate) role: Role,

@@ -13,5 +13,5 @@ pub(crate) mod standbys;
 pub(crate) use self::{
     context::Context,
     observe::{Metadata, Observation},
-    passes::{Run, StartedBy, run, run_after_repair},
+    passes::{Run, StartedBy, log_progress, run, run_after_repair},
 };

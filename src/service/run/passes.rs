@@ -31,7 +31,6 @@ use crate::service::{
 /// A run plans again after its steps, because one step can make another necessary. For example, a
 /// repaired guard needs a new filter.
 const MAX_PASSES: u32 = 6;
-const FIRST_PASS: u32 = 1;
 
 /// A run that has waited this long for a long turn takes a short one, in case a repair is due.
 const LONG_TURN_WAIT: Duration = Duration::from_secs(60);
@@ -73,6 +72,7 @@ pub(crate) struct Run {
     steps_of_last_run: Vec<StepRecord>,
     /// Whether some work was put off in this turn, because no long turn was free.
     needs_long_turn: bool,
+    show_progress: fn(&str),
 }
 
 /// Stores the configured settings and applies the steps that are due, for all inboxes in the scope.
@@ -83,9 +83,14 @@ pub(crate) async fn run(context: &Context) -> Result<RunRecord> {
 }
 
 /// Applies the steps that are due as [`run`] does, but stores none of this process's settings.
-pub(crate) async fn run_after_repair(context: &Context) -> Result<RunRecord> {
+/// `show_progress` gets a line before each step of a filter's rebuild.
+pub(crate) async fn run_after_repair(
+    context: &Context,
+    show_progress: fn(&str),
+) -> Result<RunRecord> {
     let session = context.database.connect().await?;
-    let run = Run::begin(context, session, StartedBy::Repair).await?;
+    let mut run = Run::begin(context, session, StartedBy::Repair).await?;
+    run.show_progress = show_progress;
     run.finish().await
 }
 
@@ -108,6 +113,7 @@ impl Run {
             done: Vec::new(),
             steps_of_last_run: Vec::new(),
             needs_long_turn: false,
+            show_progress: log_progress,
         })
     }
 
@@ -139,6 +145,7 @@ impl Run {
         if let Some(event) = record::run_event(self.id, &self.done) {
             self.record_event(event).await?;
         }
+        merge_filter_builds(&mut self.steps);
         let mut store = Store::open(&mut self.session).await?;
         store.finish_run(self.id, &self.steps, error).await
     }
@@ -212,18 +219,26 @@ impl Run {
 
     /// Makes passes until one has nothing to do, but at most [`MAX_PASSES`]. Returns the
     /// observation from which the last pass was planned.
+    ///
+    /// A rebuild of a filter takes one pass for each segment, so that more urgent steps can come
+    /// in between. Those passes do not count, because each brings the rebuild closer to its end.
     async fn make_passes(&mut self) -> Result<Observation> {
-        let mut pass = FIRST_PASS;
+        let mut is_first_pass = true;
+        let mut passes_left = MAX_PASSES;
         loop {
             let observation = self.context.observe(&mut self.session).await?;
             record::store_observation(&mut self.session, &self.context, &observation).await?;
 
             let steps_before = self.steps.len();
-            self.make_pass(&observation, pass).await?;
-            if self.steps.len() == steps_before || pass == MAX_PASSES {
+            self.make_pass(&observation, is_first_pass).await?;
+            let new_steps = &self.steps[steps_before..];
+            if !only_builds_filters(new_steps) {
+                passes_left -= 1;
+            }
+            if new_steps.is_empty() || passes_left == 0 {
                 return Ok(observation);
             }
-            pass += 1;
+            is_first_pass = false;
         }
     }
 
@@ -254,7 +269,7 @@ impl Run {
     /// 3. A step that belongs to a change which has already failed in this run.
     /// 4. A step that waits for the schedule, in a run that the service has started outside it.
     /// 5. A step that can take long, until the run has a long turn.
-    async fn make_pass(&mut self, observation: &Observation, pass: u32) -> Result<()> {
+    async fn make_pass(&mut self, observation: &Observation, is_first_pass: bool) -> Result<()> {
         for (inbox, step) in due_steps(observation) {
             if self.context.stop.is_cancelled() {
                 break;
@@ -262,7 +277,7 @@ impl Run {
             if step.phase.removes() && observation.server.has_standby {
                 continue;
             }
-            if step.phase == Phase::Remove && !self.may_remove(inbox, pass) {
+            if step.phase == Phase::Remove && !self.may_remove(inbox, is_first_pass) {
                 continue;
             }
             if find_failure(&self.steps, &step).is_some() {
@@ -380,8 +395,8 @@ impl Run {
 
     /// Whether this pass may remove the inbox's partitions. Only the first does, so that a run
     /// never detaches one that it has just attached.
-    fn may_remove(&self, inbox: &Inbox, pass: u32) -> bool {
-        pass == FIRST_PASS && !apply_settings::is_pending(&self.context, inbox)
+    fn may_remove(&self, inbox: &Inbox, is_first_pass: bool) -> bool {
+        is_first_pass && !apply_settings::is_pending(&self.context, inbox)
     }
 
     /// Applies a step. For a step in backoff, it returns the last failure instead, so that health
@@ -397,6 +412,12 @@ impl Run {
             && let Some(record) = backoff::failure_in_backoff(&step, &self.steps_of_last_run, now)
         {
             return Ok(record.clone());
+        }
+
+        if is_filter_build(&step)
+            && let Some(progress) = inbox.filter_progress()
+        {
+            (self.show_progress)(&format!("{}: {progress}", inbox.name()));
         }
 
         let properties = steps::properties(&step.action, inbox);
@@ -469,6 +490,34 @@ fn due_steps(observation: &Observation) -> Vec<(&Inbox, Step)> {
     }
     due.sort_by_key(|(_, step)| step.phase);
     due
+}
+
+/// Writes a run's progress to the log, where no operator waits for it.
+pub(crate) fn log_progress(line: &str) {
+    tracing::info!("{line}");
+}
+
+fn is_filter_build(step: &Step) -> bool {
+    matches!(step.action, Action::Close { .. })
+}
+
+/// Whether the steps of a pass did nothing but build filters and remove the replaced ones.
+fn only_builds_filters(records: &[StepRecord]) -> bool {
+    records
+        .iter()
+        .all(|record| is_filter_build(&record.step) || record.step.phase == Phase::RemoveFilter)
+}
+
+/// Leaves one record for all steps of a filter's build: the last, which has the outcome.
+fn merge_filter_builds(records: &mut Vec<StepRecord>) {
+    let mut merged: Vec<StepRecord> = Vec::new();
+    for record in records.drain(..) {
+        if is_filter_build(&record.step) {
+            merged.retain(|earlier| earlier.step != record.step);
+        }
+        merged.push(record);
+    }
+    *records = merged;
 }
 
 /// Whether a step needs a long turn. A removal can scan for `keep_while`.

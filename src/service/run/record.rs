@@ -10,7 +10,7 @@ use crate::service::{
     error::Result,
     format,
     history::exposures,
-    plan::Step,
+    plan::{Phase, Step},
     postgres::{
         Event, EventKind, History, Session, Sql, Store,
         store::{self, doubled, events, inboxes, partitions},
@@ -55,6 +55,8 @@ fn summarize(done: &[DoneStep]) -> Option<String> {
         };
         let table = &step.table().name;
         match tables_by_verb.iter_mut().find(|(known, _)| known == verb) {
+            // A filter is rebuilt in several steps.
+            Some((_, tables)) if step.phase == Phase::Close && tables.contains(&table) => {}
             Some((_, tables)) => tables.push(table),
             None => tables_by_verb.push((verb, vec![table])),
         }

@@ -56,35 +56,6 @@ async fn old_filters_are_dropped_and_the_planner_knows_the_current_one() {
 }
 
 #[tokio::test]
-async fn each_closed_day_is_known_whether_the_filter_was_copied_or_rebuilt() {
-    let scenario = Scenario::inbox().await;
-    let mut buckets = Vec::new();
-    for day in 0..6 {
-        let messages = "select gen_random_uuid(), n % 1000 from generate_series(1, 100000) n";
-        scenario.admin.load(messages).await;
-        // The guard has noticed that shortcut, which would have each filter built from all days.
-        let forget = "select setval('inbox_latest', current_date - date 'epoch');
-                      comment on sequence inbox_latest is 'Managed by inboxd'";
-        scenario.admin.execute(forget).await;
-        scenario.live_days(1).await;
-        let again = "begin; insert into inbox select message_id, 'again' from inbox
-                     where topic = '0' on conflict do nothing; rollback";
-        assert_eq!(
-            attempt(&scenario.app, again).await,
-            Ok(0),
-            "after day {day}"
-        );
-        let count = format!("select count(*) from inbox_filter_{}", day + 2);
-        buckets.push(scenario.app.value::<i64>(&count).await);
-    }
-    assert_eq!(
-        buckets,
-        [1, 2, 2, 4, 4, 4].map(|factor| factor * 1_024),
-        "two are rebuilt, because a copy would be too full"
-    );
-}
-
-#[tokio::test]
 async fn a_message_is_found_in_a_later_day_into_which_a_wrong_clock_put_it() {
     let scenario = closed_yesterday().await;
     scenario.skip_days(3);

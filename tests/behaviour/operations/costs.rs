@@ -34,7 +34,7 @@ async fn the_dry_run_finds_the_rows_of_a_day_and_says_whether_inboxd_is_needed()
 async fn the_dry_run_compares_the_memory_that_an_inbox_needs_with_shared_buffers() {
     let settings = [("autovacuum", "off"), ("shared_buffers", "200MB")];
     let scenario = Scenario::on(Server::start(&settings)).await;
-    // The key has 36 bytes, so a message of today takes 80, and a retained one 10.
+    // The key has 36 bytes, so a message of today takes 80, and a retained one 7.
     let table = "
         create table inbox (id text primary key, payload text);
         insert into inbox select lpad(n::text, 35), 'more' from generate_series(1, 100) as n;
@@ -42,8 +42,8 @@ async fn the_dry_run_compares_the_memory_that_an_inbox_needs_with_shared_buffers
     scenario.app.execute(table).await;
 
     for (rows, needed, answer) in [
-        ("7e6", "about 150.0 MB of shared_buffers", "it? Yes, if"),
-        ("14e6", "about 300.0 MB of shared_buffers", "add memory"),
+        ("7e6", "about 129.0 MB of shared_buffers", "it? Yes, if"),
+        ("14e6", "about 258.0 MB of shared_buffers", "add memory"),
     ] {
         let grow = format!("update pg_class set reltuples = {rows} where relname = 'inbox'");
         scenario.admin.execute(&grow).await;
@@ -80,7 +80,7 @@ async fn a_large_filter_is_written_with_pauses_and_is_complete() {
         grant all on public.pauses to app;
         alter function pg_sleep rename to real_sleep;
         create function pg_catalog.pg_sleep(seconds float8) returns text language sql as $$
-          select nextval('public.pauses') where seconds = 0.02;
+          select nextval('public.pauses') where seconds > 0.002;
           select real_sleep(seconds)::text $$";
     scenario.admin.execute(prepare).await;
     let messages = "select md5(n::text), '' from generate_series(2, 200000) as n";
@@ -99,7 +99,7 @@ async fn a_large_filter_is_written_with_pauses_and_is_complete() {
     );
     assert_eq!(
         scenario.admin.value::<Vec<i64>>(&counts).await,
-        [2_048, 200_000, 1]
+        [16_384, 200_000, 15]
     );
 }
 

@@ -5,14 +5,11 @@ use serde::Deserialize;
 
 use super::pin::{self, Target};
 use crate::service::{
-    adopt::{
-        report::{Finding, Report},
-        step::ONLINE_TIMEOUT,
-    },
+    adopt::report::{Finding, Report},
     error::{Error, ErrorKind, Result},
     format,
     inbox::{Identifier, Inbox},
-    postgres::{Role, Session, Sql, sql, sql_file},
+    postgres::{Session, Sql, scan_limit, sql, sql_file},
 };
 
 /// A row of `sql/catalog/unique_keys.sql`.
@@ -43,7 +40,6 @@ pub(super) async fn check_unique_keys(
         .read_catalog(sql_file!("catalog/unique_keys"), &input)
         .await?;
 
-    let role = Role::owner(&inbox.parent.owner);
     let mut findings = Vec::new();
     for key in keys {
         let query = sql!(
@@ -54,7 +50,7 @@ pub(super) async fn check_unique_keys(
             predicate = Sql::from_catalog(&key.predicate),
             has_equal_nulls = key.has_equal_nulls,
         );
-        let examples: Vec<String> = session.fetch_json(&role, query, ONLINE_TIMEOUT).await?;
+        let examples: Vec<String> = scan_limit::fetch_json(session, &inbox.parent, query).await?;
 
         let columns = &key.columns;
         for rows in examples {
@@ -111,7 +107,6 @@ async fn count_broken_rows(
     target: &Target<'_>,
     condition: &str,
 ) -> Result<i64> {
-    let role = Role::owner(&inbox.parent.owner);
     let mut rows = 0;
     for day in inbox.parent.attached() {
         if target.keeps(&day.name) {
@@ -122,9 +117,7 @@ async fn count_broken_rows(
             day = day.name,
             condition = Sql::from_catalog(condition),
         );
-        rows += session
-            .fetch_json::<i64>(&role, query, ONLINE_TIMEOUT)
-            .await?;
+        rows += scan_limit::fetch_json::<i64>(session, &inbox.parent, query).await?;
     }
     Ok(rows)
 }

@@ -5,11 +5,10 @@ use serde::Deserialize;
 
 use super::pin::Target;
 use crate::service::{
-    adopt::step::ONLINE_TIMEOUT,
     error::Result,
     format,
     inbox::Inbox,
-    postgres::{Role, Session, Sql, sql},
+    postgres::{Session, Sql, scan_limit, sql},
 };
 
 /// For the estimate. It is a tenth of what docs/performance.md has measured, for a busy server.
@@ -48,8 +47,7 @@ impl Moves {
              from ({sizes}) as day (rows, bytes)",
             sizes = Sql::join(sizes, " union all "),
         );
-        let role = Role::owner(&inbox.parent.owner);
-        session.fetch_json(&role, query, ONLINE_TIMEOUT).await
+        scan_limit::fetch_json(session, &inbox.parent, query).await
     }
 
     /// What the operator should know before the rows move.

@@ -272,7 +272,7 @@ impl Undo {
         session
             .fetch_value::<String>(&Role::Login, stay_connected)
             .await?;
-        run::run_after_repair(&self.context).await?;
+        run::run_after_repair(&self.context, run::log_progress).await?;
         Ok(())
     }
 
@@ -362,7 +362,7 @@ async fn detach_and_drop(session: &mut Session, inbox: &Inbox, name: &QualifiedN
     }
 
     // A load that bypasses the guard can add rows to any day. They move in the next round.
-    let attach_or_drop = if pin::has_rows(session, &inbox.parent, name).await? {
+    let attach_or_drop = if pin::has_rows(session, inbox, name).await? {
         Action::Attach(day.into())
     } else {
         Action::Drop(day.into())

@@ -88,7 +88,7 @@ pub(super) async fn move_all_rows(
     let Some(guard) = &inbox.guard else {
         return Ok(());
     };
-    if !has_rows(session, &inbox.parent, &day.name).await? {
+    if !has_rows(session, inbox, &day.name).await? {
         return Ok(());
     }
 
@@ -98,7 +98,7 @@ pub(super) async fn move_all_rows(
         for leaf in read_leaves(session, day).await? {
             mover.move_rows_of_leaf(session, &leaf, progress).await?;
         }
-        if !has_rows(session, &inbox.parent, &day.name).await? {
+        if !has_rows(session, inbox, &day.name).await? {
             return Ok(());
         }
         if mover.last_move.elapsed() > MAX_STANDSTILL {

@@ -9,10 +9,10 @@ use super::{
     keys::{self, KeyChanges},
 };
 use crate::service::{
-    adopt::step::{AdoptionStep, ONLINE_TIMEOUT},
+    adopt::step::AdoptionStep,
     error::Result,
-    inbox::{Day, GuardState, Inbox, Parent, Partition, QualifiedName, Relation, Stage},
-    postgres::{Role, Session, Sql, catalog, guard::Guard, sql},
+    inbox::{Day, GuardState, Inbox, Partition, QualifiedName, Relation, Stage},
+    postgres::{Role, Session, Sql, catalog, guard::Guard, scan_limit, sql},
 };
 
 /// A partition that could become the ordinary table.
@@ -138,7 +138,7 @@ impl<'a> Pin<'a> {
             let fits = if day == current {
                 target.key_changes.is_empty()
             } else {
-                !has_rows(session, &inbox.parent, &partition.name).await?
+                !has_rows(session, inbox, &partition.name).await?
             };
             if fits {
                 return Ok(Some(Self { day, target, state }));
@@ -204,16 +204,16 @@ fn partition_of(inbox: &Inbox, day: Day) -> Option<&Relation> {
     })
 }
 
-/// Whether a day has a row. The timeout is long, because an emptied day is read to its end.
+/// Whether a day has a row. An emptied day is read to its end.
 pub(super) async fn has_rows(
     session: &mut Session,
-    inbox: &Parent,
+    inbox: &Inbox,
     day: &QualifiedName,
 ) -> Result<bool> {
     let query = sql!("select to_json(exists (select from {day}))", day);
-    session
-        .fetch_json(&Role::owner(&inbox.owner), query, ONLINE_TIMEOUT)
-        .await
+    let role = Role::owner(&inbox.parent.owner);
+    let limit = scan_limit::of_inbox(session, inbox).await?;
+    session.fetch_json(&role, query, limit).await
 }
 
 /// The days of a pinned inbox that must still be emptied or dropped, the oldest first. One whose

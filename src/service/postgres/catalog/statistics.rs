@@ -87,6 +87,21 @@ pub(crate) async fn update(
     Ok(())
 }
 
+/// Returns the size of these tables with their partitions and indexes. It waits for no lock, and
+/// leaves out a table that is locked exclusively.
+pub(crate) async fn total_bytes(
+    session: &mut Session,
+    tables: impl IntoIterator<Item = u32>,
+) -> Result<u64> {
+    let mut request = Request::default();
+    for table in tables {
+        request.add_with_size(table);
+    }
+    let rows = request.send(session).await?;
+    let bytes: i64 = rows.iter().filter_map(|row| row.bytes).sum();
+    Ok(bytes.unsigned_abs())
+}
+
 /// The inputs of `sql/catalog/statistics.sql`.
 #[derive(Default)]
 struct Request {

@@ -7,7 +7,9 @@ use super::grants;
 use crate::service::{
     error::{ErrorKind, Result},
     inbox::{Inbox, ObjectNames, QualifiedName, Settings, StoredPolicy},
-    postgres::{Role, Session, Sql, ToSql, sql, sql_file},
+    postgres::{
+        Role, Script, Session, Sql, ToSql, scan_limit, script::LOCK_TIMEOUT, sql, sql_file,
+    },
 };
 
 /// Returns a statement that fails if the condition is not valid SQL for this table. It reads no
@@ -96,7 +98,10 @@ pub(crate) async fn keeps(
     if statements.is_empty() {
         return Ok(false);
     }
-    match session.execute_as(&inbox.parent.owner, statements).await {
+    let limit = scan_limit::of_inbox(session, inbox).await?;
+    let script = Script::transaction(Role::owner(&inbox.parent.owner), statements)
+        .with_timeouts(LOCK_TIMEOUT, limit);
+    match session.execute(&script).await {
         Ok(()) => Ok(false),
         Err(error) if error.kind == ErrorKind::Unreachable => Err(error),
         // The function reports a matching row by raising this error.

@@ -7,11 +7,10 @@ use std::time::Duration;
 
 use crate::service::{
     error::Result,
-    inbox::{Parent, QualifiedName},
+    inbox::{Inbox, Parent, QualifiedName},
     postgres::{
-        Part, Role, Script, Session, Sql, ToSql, citus,
-        script::{LOCK_TIMEOUT, SCAN_TIMEOUT},
-        sql, sql_file,
+        Part, Role, Script, Session, Sql, ToSql, citus, scan_limit, script::LOCK_TIMEOUT, sql,
+        sql_file,
     },
 };
 
@@ -92,14 +91,16 @@ pub(crate) fn yield_to_dump_sql(table: &QualifiedName, inbox: &QualifiedName) ->
 /// Runs DDL on an inbox or its partitions as its owner, and waits at most [`lock_timeout`] for each
 /// lock. The statement timeout is long, because checking `keep_while` or reattaching a partition
 /// reads all of that partition's rows.
-pub(crate) async fn execute(session: &mut Session, table: &Parent, mut part: Part) -> Result<()> {
+pub(crate) async fn execute(session: &mut Session, inbox: &Inbox, mut part: Part) -> Result<()> {
+    let table = &inbox.parent;
     if let Part::Transaction(statements) = &mut part
         && let Some(first) = citus::before_change_of_days_sql(table)
     {
         statements.insert(0, first);
     }
+    let limit = scan_limit::of_inbox(session, inbox).await?;
     let script = Script::new(Role::owner(&table.owner), vec![part])
-        .with_timeouts(lock_timeout(table), SCAN_TIMEOUT);
+        .with_timeouts(lock_timeout(table), limit);
     session.execute(&script).await
 }
 

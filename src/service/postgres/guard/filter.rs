@@ -1,113 +1,218 @@
-//! Builds the filter: a table with a 4-byte hash of each message of the closed (past) days.
+//! Builds the duplicate filter, which `inbox/filter.rs` describes.
 //!
-//! A filter is never updated. The next one is usually a copy, plus the days closed since then.
+//! A filter is never updated. There is one operation: the next filter is a copy of the current one
+//! without the segments whose partitions are gone, plus the next closed partitions. A rebuild
+//! begins without a filter, and repeats that operation.
+
+use std::cmp::Reverse;
 
 use serde::de::DeserializeOwned;
 
-use super::Guard;
-use crate::clock;
+use super::{Guard, segment_sql};
 use crate::service::{
-    error::Result,
-    inbox::{Bound, Filter, MARKER, ObjectNames, Parent, QualifiedName, Relation},
+    error::{Error, Result},
+    inbox::{
+        Day, Filter, FilterPlanner, GuardState, Inbox, MARKER, NextFilter, ObjectNames, Parent,
+        QualifiedName, Relation, Segment,
+    },
     inspect::FILTER_COLUMNS,
     postgres::{
-        Role, Script, Session, Sql, ToSql, catalog,
+        Role, Script, Session, Sql, ToSql,
+        catalog::statistics,
         ddl::{alter, grants, lock_limits, triggers},
-        key_sql,
-        script::{LOCK_TIMEOUT, SCAN_TIMEOUT},
+        key_sql, scan_limit,
+        script::LOCK_TIMEOUT,
         sql, sql_file,
     },
 };
 
-/// A filter built from scratch gets enough buckets to average at most this many messages in each.
-const BUCKET_SIZE: i64 = 128;
-
-/// Above this average per bucket, the filter is rebuilt without the dropped days, and not copied.
-const FULL_BUCKET_SIZE: i64 = BUCKET_SIZE * 3 / 2;
-
-/// With fewer buckets, the planner would not use the filter's index. inboxd needs that index's scan
-/// counter to count duplicates.
-const MIN_BUCKETS: i64 = 1_024;
+/// The messages of a segment are estimated from about this much of its partitions. That is some
+/// thousand pages, and so is right to within a few percent.
+const SAMPLE_BYTES: u64 = 64_000_000;
 
 /// A build spills at most a key and a hash of each row, so its temporary files stay well below this
 /// multiple of the size of the days.
 const MAX_SPILL_FACTOR: i64 = 4;
 
-/// Builds and installs the filter. No open transaction may still insert into a closed day.
-/// `oldest` is the start of the inbox's oldest partition.
-pub(crate) async fn build(session: &mut Session, mut guard: Guard, oldest: Bound) -> Result<()> {
-    let base = filter_to_copy(session, &guard).await?;
-    let buckets = match &base {
-        Some(base) => base.buckets,
-        None => choose_bucket_count(session, &guard).await?,
-    };
-    let latest_day = match &guard.state.filter {
-        Some(current) => current.latest_day,
+/// Builds and installs the next filter, which adds at most one segment. No open transaction may
+/// still insert into a closed day.
+pub(crate) async fn build_next(session: &mut Session, inbox: &Inbox) -> Result<()> {
+    // Load the guard now, because somebody may have attached a partition since the run looked.
+    let mut guard = Guard::load(session, inbox.name()).await?;
+    let (base, next) = plan_next(session, inbox, &guard).await?;
+    let latest_day = match &base {
+        Some(base) => base.latest_day,
         None => {
-            // The guard trusts its sequence again once it has a filter, so correct that first.
+            // The guard trusts its sequence as soon as it has any filter, so correct that first.
             execute_scan(session, &guard.parent, vec![guard.raise_latest_day_sql()]).await?;
             latest_future_day(session, &guard).await?
         }
     };
-    let filter = Filter {
-        number: next_free_number(&guard),
-        buckets,
-        until: guard.state.closed_before,
+
+    let number = next_free_number(&guard);
+    let table = guard.names.filter(number);
+    let added = days_sql(base.as_ref().map(|base| base.until), next.until);
+    let mut statements = create_and_fill_sql(&guard, number, base.as_ref(), &next, added);
+    statements.push(triggers::create_on_filter_sql(&guard.names, &table));
+    statements.extend(attach_sql(&guard, number));
+
+    guard.state.use_filter(Filter {
+        number,
+        buckets: next.buckets,
+        until: next.until,
         attachments: guard.parent.attached().map(Relation::attachment).collect(),
         latest_day,
-    };
-
-    let table = guard.names.filter(filter.number);
-    let mut statements = create_and_fill_sql(&guard, &filter, base.as_ref());
-    statements.push(triggers::create_on_filter_sql(&guard.names, &table));
-    statements.extend(attach_sql(&guard, filter.number));
-
-    // Retention counts from this time. Use the later clock, so a slow one cannot shorten it.
-    let server = catalog::server_state(session).await?;
-    let now = server.now.max(clock::now());
-    guard.state.use_filter(filter, now, oldest);
+        stored_segments: next.segments,
+        missing_buckets: base.map_or(0, |base| base.missing_buckets),
+    });
     statements.extend(guard.save_sql());
     execute_scan(session, &guard.parent, statements).await?;
 
-    set_hint_bits(session, &guard.parent, &table).await;
+    // The filter is in use already, so a failure here must not make the step fail.
+    if let Err(error) = count_missing_buckets(session, &mut guard, &table).await {
+        tracing::debug!(%error, %table, "could not read the new filter");
+    }
     Ok(())
 }
 
-/// Reads a filter that has just been committed, which sets the hint bits of all its rows at once.
-/// Otherwise the guard sets them one by one, and the same pages are written again after each
-/// checkpoint. With 70 days and data checksums, that was two thirds of all WAL.
-async fn set_hint_bits(session: &mut Session, inbox: &Parent, filter: &QualifiedName) {
-    let query = sql!("select count(fingerprints) from {filter}", filter);
-    // The filter is in use already, so a failure must not make the step build it again.
-    if let Err(error) = scan_value::<i64>(session, inbox, query).await {
-        tracing::debug!(%error, %filter, "could not read the new filter");
+/// Plans the next filter, and returns it with the filter that it copies. There is none to copy at
+/// the start of a rebuild.
+async fn plan_next(
+    session: &mut Session,
+    inbox: &Inbox,
+    guard: &Guard,
+) -> Result<(Option<Filter>, NextFilter)> {
+    let planner = read_planner(session, inbox, guard).await?;
+    if let Some(base) = filter_to_copy(guard) {
+        let pending = count_pending(session, guard, &planner, Some(base)).await?;
+        if let Some(next) = planner.next(Some(base), &pending) {
+            return Ok((Some(base.clone()), next));
+        }
     }
+
+    let pending = count_pending(session, guard, &planner, None).await?;
+    Ok((None, first_step(&planner, &pending)?))
 }
 
-/// Fails if a filter cannot be built from all days within `temp_file_limit`. If that is in doubt,
-/// it builds one and drops it again, because only the server knows how much its plan spills.
-pub(crate) async fn try_full_build(session: &mut Session, guard: &Guard) -> Result<()> {
-    if !may_exceed_temp_file_limit(session, &guard.parent).await? {
+fn first_step(planner: &FilterPlanner, pending: &[Segment]) -> Result<NextFilter> {
+    let first = planner.next(None, pending);
+    first.ok_or_else(|| Error::bug("the rebuild of a filter has no step"))
+}
+
+/// Returns the current filter, unless it is damaged or may lack rows of the days that it covers.
+fn filter_to_copy(guard: &Guard) -> Option<&Filter> {
+    let current = guard.state.filter.as_ref()?;
+    let parent = &guard.parent;
+    let name = guard.names.filter(current.number);
+    let table = parent.filters().find(|table| table.name == name)?;
+
+    let is_damaged = table.marker().is_some_and(|marker| marker.is_damaged);
+    let misses_rows = parent.partitions.iter().any(|day| current.misses(day));
+    (!is_damaged && !misses_rows).then_some(current)
+}
+
+/// Finds the partitions that exist now. `inbox` knows the detached ones, but it still lists those
+/// that this run has dropped.
+async fn read_planner(
+    session: &mut Session,
+    inbox: &Inbox,
+    guard: &Guard,
+) -> Result<FilterPlanner> {
+    let observed: Vec<u32> = inbox.partitions.iter().map(|day| day.oid).collect();
+    let query = sql!(
+        "select array(select oid::bigint from pg_class where oid = any (array[{observed}]::oid[]))",
+        observed
+    );
+    let existing: Vec<u32> = session.fetch_value(&Role::Login, query).await?;
+
+    let parent = &guard.parent;
+    let ranges = inbox
+        .partitions
+        .iter()
+        .filter(|day| existing.contains(&day.oid))
+        .map(|day| day.range)
+        .chain(parent.partitions.iter().filter_map(Relation::range));
+    Ok(FilterPlanner::new(
+        ranges.collect(),
+        parent.default_partition().is_some(),
+        guard.state.closed_before,
+        inbox.policy(),
+    ))
+}
+
+/// Returns the segments that `base` lacks, each with an estimate of its messages. The estimate
+/// comes from a sample, because the server's statistics are missing after a restore or an upgrade.
+async fn count_pending(
+    session: &mut Session,
+    guard: &Guard,
+    planner: &FilterPlanner,
+    base: Option<&Filter>,
+) -> Result<Vec<Segment>> {
+    let mut pending = planner.pending_segments(base);
+    let mut from = base.map(|base| base.until);
+    for segment in &mut pending {
+        let is_in_segment =
+            |day: &&Relation| day.range().is_some_and(|day| day.overlaps(segment.range()));
+        let partitions = guard.parent.attached().filter(is_in_segment);
+        let tables: Vec<u32> = partitions.map(|day| day.oid).collect();
+        let bytes = statistics::total_bytes(session, tables).await?;
+
+        let query = sql!(
+            "select count(*) * {one_in}
+             from {inbox} tablesample system (100.0 / {one_in}) repeatable (0) where {days}",
+            one_in = (bytes / SAMPLE_BYTES + 1).cast_signed(),
+            inbox = guard.parent.name,
+            days = days_sql(from, segment.until),
+        );
+        segment.messages = scan_value(session, &guard.parent, query).await?;
+        from = Some(segment.until);
+    }
+    Ok(pending)
+}
+
+/// Counts the rows of the filter that has just been committed, and stores how many are missing.
+///
+/// The count also sets the hint bits of all rows at once. Otherwise the guard sets them one by one,
+/// and the same pages are written again after each checkpoint. With 70 days and data checksums,
+/// that was two thirds of all WAL.
+async fn count_missing_buckets(
+    session: &mut Session,
+    guard: &mut Guard,
+    table: &QualifiedName,
+) -> Result<()> {
+    let query = sql!("select count(fingerprints) from {table}", table);
+    let rows: i64 = scan_value(session, &guard.parent, query).await?;
+
+    let store_count = |state: &mut GuardState| {
+        if let Some(filter) = &mut state.filter {
+            filter.missing_buckets = filter.buckets - rows;
+        }
+    };
+    guard.change(session, store_count).await
+}
+
+/// Fails if the largest step of a rebuild would exceed `temp_file_limit`. If that is in doubt, it
+/// builds that segment and drops it again, because only the server knows how much its plan spills.
+pub(crate) async fn try_rebuild(session: &mut Session, inbox: &Inbox) -> Result<()> {
+    if !may_exceed_temp_file_limit(session, &inbox.parent).await? {
         return Ok(());
     }
 
-    let buckets = choose_bucket_count(session, guard).await?;
-    let filter = Filter {
-        number: next_free_number(guard),
-        buckets,
-        until: guard.state.closed_before,
-        // The guard never uses this filter, so it needs no attachments and no latest day.
-        ..Filter::default()
-    };
-    let no_base = None;
-    let mut statements = create_and_fill_sql(guard, &filter, no_base);
-    statements.extend(lock_limits::drop_table_sql(
-        &guard.names.filter(filter.number),
-    ));
+    let guard = Guard::load(session, inbox.name()).await?;
+    let planner = read_planner(session, inbox, &guard).await?;
+    let mut pending = count_pending(session, &guard, &planner, None).await?;
+    pending.sort_by_key(|segment| Reverse(segment.messages));
+    let largest = first_step(&planner, &pending)?;
+
+    let number = next_free_number(&guard);
+    let from = pending[0].from.instant().map(Day::containing);
+    let added = days_sql(from, largest.until);
+    let mut statements = create_and_fill_sql(&guard, number, None, &largest, added);
+    statements.extend(lock_limits::drop_table_sql(&guard.names.filter(number)));
     execute_scan(session, &guard.parent, statements).await
 }
 
-/// Whether `temp_file_limit` is set, and so low that a build from all days could reach it.
+/// Whether `temp_file_limit` is set, and so low that a step of a rebuild could reach it.
 async fn may_exceed_temp_file_limit(session: &mut Session, inbox: &Parent) -> Result<bool> {
     // The setting is in kilobytes, and -1 means no limit.
     let query = sql!(
@@ -155,10 +260,21 @@ pub(super) fn source_sql(names: &ObjectNames, filter: Option<&Filter>) -> Sql {
     }
 }
 
-/// Creates the table of the filter `new`, with the hashes of `base` and of the days closed since.
-fn create_and_fill_sql(guard: &Guard, new: &Filter, base: Option<&Filter>) -> Vec<Sql> {
-    let filter = guard.names.filter(new.number);
+/// Creates a filter table with the kept segments of `base`, and the messages that match `is_added`.
+fn create_and_fill_sql(
+    guard: &Guard,
+    number: u32,
+    base: Option<&Filter>,
+    next: &NextFilter,
+    is_added: Sql,
+) -> Vec<Sql> {
+    let filter = guard.names.filter(number);
     let stored_key = key_sql::fields(&guard.key, "stored");
+    let base_table = match base {
+        Some(base) => guard.names.filter(base.number).to_sql(),
+        // A rebuild copies one empty bucket into all buckets.
+        None => sql!("(select 0 as bucket, ''::bytea as fingerprints)"),
+    };
 
     // A filter has no dead rows and is dropped after a day, so a vacuum gains nothing.
     let options = sql!("with (autovacuum_vacuum_insert_threshold = -1)");
@@ -167,17 +283,20 @@ fn create_and_fill_sql(guard: &Guard, new: &Filter, base: Option<&Filter>) -> Ve
         "alter table {filter} alter fingerprints set storage plain,
          alter number set default {number}",
         filter,
-        number = new.number,
+        number,
     ));
     statements.push(sql!(
         sql_file!("guard/filter"),
         filter,
-        base = source_sql(&guard.names, base),
         inbox = guard.parent.name,
         hash = key_sql::hash(&guard.key, &stored_key, guard.state.seed),
-        last_bucket = new.buckets - 1,
-        from = first_uncovered_day_sql(base),
-        until = new.until,
+        is_added,
+        last_bucket = next.buckets - 1,
+        base = base_table,
+        last_bucket_of_base = base.map_or(0, |base| base.buckets - 1),
+        ends = segment_sql::read_ends(base.map_or(1, |base| base.segments().len())),
+        kept = segment_sql::kept_fingerprints(next),
+        new_ends = segment_sql::new_ends(next),
     ));
     statements
 }
@@ -254,55 +373,6 @@ fn next_free_number(guard: &Guard) -> u32 {
     }
 }
 
-/// Returns the current filter if it is intact and has room for the newly closed messages.
-async fn filter_to_copy(session: &mut Session, guard: &Guard) -> Result<Option<Filter>> {
-    let Some(current) = &guard.state.filter else {
-        return Ok(None);
-    };
-    let parent = &guard.parent;
-    let filter = guard.names.filter(current.number);
-    let has_table = parent.filters().any(|table| table.name == filter);
-    let misses_rows = parent.partitions.iter().any(|day| current.misses(day));
-    if !has_table || misses_rows {
-        return Ok(None);
-    }
-
-    // An overfull bucket has no row. Each message has a fingerprint of 4 bytes.
-    let query = sql!(
-        "select count(*) = {buckets} and sum(octet_length(fingerprints)) / 4 + ({new}) <= {room}
-         from {filter}",
-        buckets = current.buckets,
-        room = current.buckets * FULL_BUCKET_SIZE,
-        new = count_messages_sql(guard, Some(current)),
-        filter,
-    );
-    let has_room: bool = scan_value(session, parent, query).await?;
-    Ok(has_room.then(|| current.clone()))
-}
-
-/// Returns the number of buckets for a filter that is built from scratch. It is a power of two.
-async fn choose_bucket_count(session: &mut Session, guard: &Guard) -> Result<i64> {
-    let no_base = None;
-    let query = count_messages_sql(guard, no_base);
-    let messages: i64 = scan_value(session, &guard.parent, query).await?;
-
-    let mut buckets = MIN_BUCKETS;
-    while buckets * BUCKET_SIZE <= messages {
-        buckets *= 2;
-    }
-    Ok(buckets)
-}
-
-/// Returns a query that counts the messages of closed days that the filter `base` lacks.
-fn count_messages_sql(guard: &Guard, base: Option<&Filter>) -> Sql {
-    sql!(
-        "select count(*) from {inbox} where inbox_day >= {from} and inbox_day < {until}",
-        inbox = guard.parent.name,
-        from = first_uncovered_day_sql(base),
-        until = guard.state.closed_before,
-    )
-}
-
 /// Returns the number of the latest day after the first open day that has rows, or 0.
 async fn latest_future_day(session: &mut Session, guard: &Guard) -> Result<i64> {
     let query = sql!(
@@ -316,8 +386,9 @@ async fn latest_future_day(session: &mut Session, guard: &Guard) -> Result<i64> 
 
 /// Executes statements that read whole days, in one transaction.
 async fn execute_scan(session: &mut Session, inbox: &Parent, statements: Vec<Sql>) -> Result<()> {
+    let limit = scan_limit::of_table(session, inbox).await?;
     let script = Script::transaction(Role::owner(&inbox.owner), statements)
-        .with_timeouts(LOCK_TIMEOUT, SCAN_TIMEOUT);
+        .with_timeouts(LOCK_TIMEOUT, limit);
     session.execute(&script).await
 }
 
@@ -327,15 +398,14 @@ async fn scan_value<T: DeserializeOwned>(
     inbox: &Parent,
     query: Sql,
 ) -> Result<T> {
-    let role = Role::owner(&inbox.owner);
     let as_json = sql!("select to_json(({query}))", query);
-    session.fetch_json(&role, as_json, SCAN_TIMEOUT).await
+    scan_limit::fetch_json(session, inbox, as_json).await
 }
 
-/// The first day that a filter does not cover. Without a filter, no day is covered.
-fn first_uncovered_day_sql(filter: Option<&Filter>) -> Sql {
-    match filter {
-        Some(filter) => filter.until.to_sql(),
-        None => sql!("'-infinity'"),
+/// The condition for the rows from the day `from`, or from the beginning, to before `until`.
+fn days_sql(from: Option<Day>, until: Day) -> Sql {
+    match from {
+        Some(from) => sql!("inbox_day >= {from} and inbox_day < {until}", from, until),
+        None => sql!("inbox_day < {until}", until),
     }
 }

@@ -3,6 +3,7 @@
 
 pub(super) mod filter;
 mod install;
+mod segment_sql;
 pub(super) mod writers;
 
 pub(crate) use self::install::{
@@ -71,8 +72,8 @@ impl Guard {
 
     /// Returns the statements that install the state. Open transactions may still use the old one.
     ///
-    /// It first updates `self.state` to match: it sets the signature and the checksum, and forgets
-    /// an outdated filter and the transactions that were listed for the previous change.
+    /// It first updates `self.state` to match: it sets the version, the signature and the checksum,
+    /// and forgets an outdated filter and the transactions listed for the previous change.
     pub(crate) fn save_sql(&mut self) -> Vec<Sql> {
         let signature = guard_signature(&self.parent, &self.key, &self.names.prefix.schema);
         if self.state.signature != signature {
@@ -80,6 +81,7 @@ impl Guard {
             self.state.filter = None;
             self.state.signature = signature;
         }
+        self.state.version = marker::VERSION;
         self.state.old_transactions = None;
 
         let functions = self.functions_sql();

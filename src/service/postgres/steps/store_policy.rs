@@ -31,5 +31,5 @@ pub(super) fn properties(inbox: &Inbox) -> Properties {
 
 pub(super) async fn apply(session: &mut Session, inbox: &Inbox) -> Result<()> {
     let statements = comments::store_policy_sql(inbox);
-    lock_limits::execute(session, &inbox.parent, Part::Transaction(statements)).await
+    lock_limits::execute(session, inbox, Part::Transaction(statements)).await
 }

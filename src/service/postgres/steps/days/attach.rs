@@ -76,5 +76,5 @@ pub(super) async fn execute_and_attach(
             partition
         ),
     ]);
-    lock_limits::execute(session, &inbox.parent, Part::Transaction(statements)).await
+    lock_limits::execute(session, inbox, Part::Transaction(statements)).await
 }

@@ -49,7 +49,7 @@ pub(crate) async fn apply(session: &mut Session, inbox: &Inbox, day: &Target) ->
     let mut checks = vec![lock_limits::yield_to_dump_sql(partition, &parent.name)];
     checks.extend(check_removal_sql(partition, inbox, Expected::Attached));
     checks.push(partitions::begin_removal_sql(inbox, partition));
-    lock_limits::execute(session, parent, Part::Transaction(checks)).await?;
+    lock_limits::execute(session, inbox, Part::Transaction(checks)).await?;
 
     let detach = detach_sql(inbox, day);
     let part = if lock_limits::needs_plain_detach(parent) {
@@ -59,7 +59,7 @@ pub(crate) async fn apply(session: &mut Session, inbox: &Inbox, day: &Target) ->
     } else {
         Part::Standalone(sql!("{detach} concurrently", detach))
     };
-    lock_limits::execute(session, parent, part).await
+    lock_limits::execute(session, inbox, part).await
 }
 
 /// Finishes an interrupted detach.
@@ -67,7 +67,7 @@ pub(crate) async fn finalize(session: &mut Session, inbox: &Inbox, day: &Target)
     let mut statements = lock_limits::lock_if_unused_sql(&day.partition);
     statements.push(limit_finalize_wait_sql(inbox, day));
     statements.push(sql!("{detach} finalize", detach = detach_sql(inbox, day)));
-    lock_limits::execute(session, &inbox.parent, Part::Transaction(statements)).await
+    lock_limits::execute(session, inbox, Part::Transaction(statements)).await
 }
 
 /// Returns the statement that shortens the timeout of `finalize` if inserts could queue behind it.
@@ -75,17 +75,20 @@ pub(crate) async fn finalize(session: &mut Session, inbox: &Inbox, day: &Target)
 /// `finalize` locks the partition, and then waits for all older snapshots. Inserts that still see
 /// the partition would wait for that lock.
 fn limit_finalize_wait_sql(inbox: &Inbox, day: &Target) -> Sql {
-    // Without a filter, every insert searches all partitions and could be blocked.
-    let searches_all_days = inbox.guard.is_some() && inbox.filter().is_none();
+    // Every insert searches a partition that the filter does not cover, and could be blocked.
+    let is_covered = inbox
+        .filter()
+        .is_some_and(|filter| filter.covers_all_of(day.range));
+    let is_searched = inbox.guard.is_some() && !is_covered;
     sql!(
         "select set_config('statement_timeout', {timeout}::text, true)
          from pg_inherits, pg_stat_activity
          where inhrelid = {partition}::regclass and datname = current_database()
            and pid <> pg_backend_pid() and backend_xmin is not null
-           and (age(backend_xmin) >= age(pg_inherits.xmin) or {searches_all_days})",
+           and (age(backend_xmin) >= age(pg_inherits.xmin) or {is_searched})",
         timeout = SHORT_LOCK_TIMEOUT,
         partition = day.partition.quoted(),
-        searches_all_days,
+        is_searched,
     )
 }
 

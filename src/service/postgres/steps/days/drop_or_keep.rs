@@ -56,7 +56,7 @@ async fn check_and_remove(
 ) -> Result<()> {
     let mut statements = detach::check_removal_sql(&day.partition, inbox, Expected::Detached);
     statements.extend(removal);
-    let result = lock_limits::execute(session, &inbox.parent, Part::Transaction(statements)).await;
+    let result = lock_limits::execute(session, inbox, Part::Transaction(statements)).await;
 
     // A row began to match `keep_while` during the detach. Reattach, so that workers can find it.
     if let Err(error) = &result

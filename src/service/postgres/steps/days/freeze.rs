@@ -5,9 +5,8 @@ use crate::service::{
     inbox::Inbox,
     plan::Target,
     postgres::{
-        History, Part, Properties, Role, Script, Session, WaitsFor,
-        script::{LOCK_TIMEOUT, SCAN_TIMEOUT},
-        sql,
+        History, Part, Properties, Role, Script, Session, WaitsFor, scan_limit,
+        script::LOCK_TIMEOUT, sql,
     },
 };
 
@@ -25,8 +24,9 @@ pub(crate) async fn apply(session: &mut Session, inbox: &Inbox, day: &Target) ->
         day = day.partition
     );
     let role = Role::owner(&inbox.parent.owner);
+    let limit = scan_limit::of_table(session, &inbox.parent).await?;
     let script =
-        Script::new(role, vec![Part::Standalone(vacuum)]).with_timeouts(LOCK_TIMEOUT, SCAN_TIMEOUT);
+        Script::new(role, vec![Part::Standalone(vacuum)]).with_timeouts(LOCK_TIMEOUT, limit);
 
     session.execute(&script).await
 }

@@ -46,5 +46,5 @@ pub(crate) async fn apply(
             statements.push(alter::replica_identity_sql(table, identity));
         }
     }
-    lock_limits::execute(session, &inbox.parent, Part::Transaction(statements)).await
+    lock_limits::execute(session, inbox, Part::Transaction(statements)).await
 }

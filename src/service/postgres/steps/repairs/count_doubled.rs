@@ -8,9 +8,7 @@ use crate::service::{
     format,
     inbox::Inbox,
     postgres::{
-        Event, EventKind, History, Level, Properties, Role, Session, Sql, WaitsFor,
-        script::SCAN_TIMEOUT,
-        sql,
+        Event, EventKind, History, Level, Properties, Session, Sql, WaitsFor, scan_limit, sql,
         store::{self, doubled},
     },
 };
@@ -24,13 +22,12 @@ pub(crate) const PROPERTIES: Properties = Properties {
 };
 
 pub(crate) async fn apply(session: &mut Session, inbox: &Inbox) -> Result<()> {
-    let role = Role::owner(&inbox.parent.owner);
     let query = sql!(
         "select to_json(count(*)) from ({messages}) as doubled",
         messages = doubled_messages_sql(inbox)
     );
 
-    let messages: i64 = session.fetch_json(&role, query, SCAN_TIMEOUT).await?;
+    let messages: i64 = scan_limit::fetch_json(session, &inbox.parent, query).await?;
 
     let statements = vec![
         doubled::save_count_sql(inbox, messages),

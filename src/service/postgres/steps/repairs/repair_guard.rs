@@ -36,10 +36,9 @@ pub(crate) async fn require_room_for_filter(session: &mut Session, inbox: &Inbox
         return Ok(());
     }
 
-    let guard = Guard::load(session, inbox.name()).await?;
-    // The trial scans all days. Inserts would queue behind a migration that waits for it.
+    // The trial scans whole days. Inserts would queue behind a migration that waits for it.
     session.yields_to_migrations = true;
-    let result = filter::try_full_build(session, &guard).await;
+    let result = filter::try_rebuild(session, inbox).await;
     session.yields_to_migrations = false;
     result.map_err(|error| {
         error.context("a trial of the new filter has failed").with_hint(

@@ -24,13 +24,13 @@ pub(crate) async fn restore_change_triggers(session: &mut Session, inbox: &Inbox
     schemas::restore_if_dropped(session, inbox).await?;
 
     let function = Part::Transaction(triggers::create_change_function_sql(inbox));
-    lock_limits::execute(session, &inbox.parent, function).await?;
+    lock_limits::execute(session, inbox, function).await?;
 
     // Each day gets its own transaction, so that inserts wait for only one lock at a time.
     for day in inbox.days_without_change_trigger().unwrap_or_default() {
         let mut statements = lock_limits::lock_briefly_sql(day, LockMode::ShareRowExclusive);
         statements.extend(triggers::create_on_day_sql(inbox, day));
-        lock_limits::execute(session, &inbox.parent, Part::Transaction(statements)).await?;
+        lock_limits::execute(session, inbox, Part::Transaction(statements)).await?;
     }
     Ok(())
 }
@@ -40,5 +40,5 @@ pub(crate) async fn restore_ctid_check(session: &mut Session, inbox: &Inbox) -> 
 
     let mut statements = lock_limits::lock_briefly_sql(inbox.name(), LockMode::ShareRowExclusive);
     statements.extend(triggers::create_ctid_check_sql(inbox));
-    lock_limits::execute(session, &inbox.parent, Part::Transaction(statements)).await
+    lock_limits::execute(session, inbox, Part::Transaction(statements)).await
 }

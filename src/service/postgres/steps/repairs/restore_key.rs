@@ -10,8 +10,8 @@ use crate::service::{
     postgres::{
         History, Part, Properties, Role, Script, Session, WaitsFor,
         ddl::lock_limits::{self, LockMode},
-        retries,
-        script::{LOCK_TIMEOUT, SCAN_TIMEOUT},
+        retries, scan_limit,
+        script::LOCK_TIMEOUT,
         sql,
     },
 };
@@ -57,13 +57,15 @@ async fn build_index(
         key = inbox.key.names(),
     ));
 
-    let build = script_with_scan_timeout(inbox, vec![drop_index.clone(), create_index]);
+    let build = script_for_scan(session, inbox, vec![drop_index.clone(), create_index]).await?;
     let result = session.execute(&build).await;
     if result.is_err() {
         // Drop the invalid index. If that fails too, the next attempt drops it.
-        let _ = session
-            .execute(&script_with_scan_timeout(inbox, vec![drop_index]))
-            .await;
+        let clean_up = Script {
+            parts: vec![drop_index],
+            ..build
+        };
+        let _ = session.execute(&clean_up).await;
     }
     result
 }
@@ -91,10 +93,11 @@ async fn add_primary_key(
         name = Identifier(index.name.clone()),
     ));
 
-    let script = script_with_scan_timeout(inbox, vec![Part::Transaction(statements)]);
+    let script = script_for_scan(session, inbox, vec![Part::Transaction(statements)]).await?;
     retries::execute(session, &script, &inbox.parent, LOCK_RETRIES).await
 }
 
-fn script_with_scan_timeout(inbox: &Inbox, parts: Vec<Part>) -> Script {
-    Script::new(Role::owner(&inbox.parent.owner), parts).with_timeouts(LOCK_TIMEOUT, SCAN_TIMEOUT)
+async fn script_for_scan(session: &mut Session, inbox: &Inbox, parts: Vec<Part>) -> Result<Script> {
+    let limit = scan_limit::of_table(session, &inbox.parent).await?;
+    Ok(Script::new(Role::owner(&inbox.parent.owner), parts).with_timeouts(LOCK_TIMEOUT, limit))
 }

@@ -39,5 +39,5 @@ pub(crate) async fn apply(session: &mut Session, inbox: &Inbox) -> Result<()> {
     let names = relations.iter().map(|relation| &relation.name).collect();
     statements.extend(grants::restrict_sql(parent, names));
 
-    lock_limits::execute(session, parent, Part::Transaction(statements)).await
+    lock_limits::execute(session, inbox, Part::Transaction(statements)).await
 }

@@ -1,0 +1,431 @@
+//! The duplicate filter: a table with a fingerprint (4 bytes of hash) of each key in the closed
+//! partitions. This file decides what the next filter contains, and how many buckets it has.
+//!
+//! Invariant: each stored key with an `inbox_day` before [`Filter::until`] has its fingerprint in
+//! its bucket, or that bucket has no row.
+//!
+//! A bucket is one `bytea`. It holds the fingerprints of each [`Segment`], oldest first. They are
+//! followed by a 2-byte offset for each segment but the last, which says where that segment ends.
+//! The guard searches the whole value, and an accidental match only costs it a search.
+
+use std::{fmt, time::Duration};
+
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
+
+use super::{Bound, Day, Policy, Range, Relation};
+
+/// A filter is sized for at most this many messages in an average bucket.
+const BUCKET_SIZE: i64 = 128;
+
+/// The buckets are doubled above this average. The margin keeps noise from causing that.
+const FULL_BUCKET_SIZE: i64 = BUCKET_SIZE * 3 / 2;
+
+/// With fewer buckets, the planner would not use the filter's index. inboxd needs that index's scan
+/// counter to count duplicates.
+const MIN_BUCKETS: i64 = 1_024;
+
+/// A filter with this many times the buckets that it needs is rebuilt with fewer.
+const OVERSIZE_FACTOR: i64 = 4;
+
+/// More segments would let fingerprints expire sooner, but each takes two bytes in every bucket.
+const SEGMENTS_PER_RETENTION: i64 = 8;
+
+/// Traffic is extrapolated this far at most, so that a retention of many years does not begin with
+/// gigabytes of empty buckets.
+const MAX_EXTRAPOLATED_DAYS: i64 = 366;
+
+/// The description of a filter table. It is part of the guard's state.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Deserialize, Serialize)]
+pub(crate) struct Filter {
+    /// The suffix of the filter's table name, such as 3 for `inbox_filter_3`.
+    pub(crate) number: u32,
+    pub(crate) buckets: i64,
+    /// The filter covers every `inbox_day` before this day.
+    pub(crate) until: Day,
+    /// Each partition's `Relation::attachment` when the filter was built, to detect a re-attach.
+    pub(crate) attachments: Vec<String>,
+    /// The latest future day that had rows when the guard was last reset, as [`Day::number`], or 0.
+    pub(crate) latest_day: i64,
+    /// Empty in a filter of version 0.5. Read it with [`Self::segments`].
+    #[serde(default, rename = "segments")]
+    pub(crate) stored_segments: Vec<Segment>,
+    /// The number of buckets that have no row, because they were overfull.
+    #[serde(default)]
+    pub(crate) missing_buckets: i64,
+}
+
+impl Filter {
+    /// The segments of each bucket, oldest first. There is at least one.
+    pub(crate) fn segments(&self) -> Vec<Segment> {
+        if !self.stored_segments.is_empty() {
+            return self.stored_segments.clone();
+        }
+        // A filter of version 0.5 is one segment. Its buckets were at least half full.
+        vec![Segment {
+            from: Bound::Min,
+            until: self.until,
+            messages: self.buckets * BUCKET_SIZE / 2,
+        }]
+    }
+
+    /// Whether the range includes closed days, whose keys the guard looks up in this filter.
+    pub(crate) fn covers(&self, range: Range) -> bool {
+        range.from < Bound::At(self.until.start())
+    }
+
+    /// Whether the filter covers the whole range, so that a new message is not searched for there.
+    pub(crate) fn covers_all_of(&self, range: Range) -> bool {
+        range.ends_by(self.until.start())
+    }
+
+    /// Whether more than 1% of the buckets have no row.
+    pub(crate) fn misses_many_buckets(&self) -> bool {
+        self.missing_buckets * 100 > self.buckets
+    }
+
+    /// Whether all partitions were attached after the filter was built, as after a restore or
+    /// `pg_upgrade`. Both copy the filter together with the partitions, so it is still correct.
+    pub(crate) fn is_restored(&self, partitions: &[Relation]) -> bool {
+        let is_all_new = !partitions.iter().any(|day| self.was_built_with(day));
+        // The partitions are also all new once a filter that cannot be replaced has outlived them.
+        is_all_new && partitions.iter().any(|day| self.misses(day))
+    }
+
+    /// Whether the partition has stayed attached since the filter was built.
+    fn was_built_with(&self, partition: &Relation) -> bool {
+        // The rest of an attachment is the version of the guard's trigger, which is ignored here.
+        let prefix = format!("{}/", partition.attach_version);
+        self.attachments.iter().any(|old| old.starts_with(&prefix))
+    }
+
+    /// Whether a partition may have rows that bypassed the guard since this filter was built.
+    pub(crate) fn misses(&self, partition: &Relation) -> bool {
+        let has_changed = !self.attachments.contains(&partition.attachment());
+        // A default partition has no range, and can hold rows of any day.
+        let has_closed_days = partition.range().is_none_or(|range| self.covers(range));
+        // A build records no partition whose detach has begun, so that one always looks changed.
+        has_changed && has_closed_days && !partition.is_detach_pending
+    }
+}
+
+/// How far the build of the duplicate filter has come. Duplicates are detected throughout, but
+/// inserts are slower until the filter covers all closed partitions.
+#[derive(Debug, Clone, Copy, Default, Serialize, ToSchema)]
+pub(crate) struct FilterProgress {
+    /// The number of closed partitions whose keys are in the filter.
+    pub(crate) covered_partitions: u32,
+    /// The number of partitions that accept no more rows.
+    pub(crate) closed_partitions: u32,
+}
+
+impl fmt::Display for FilterProgress {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(
+            f,
+            "the duplicate filter covers {} of {} closed partitions",
+            self.covered_partitions, self.closed_partitions
+        )
+    }
+}
+
+/// The fingerprints of consecutive partitions, which leave the filter together.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize, Serialize)]
+pub(crate) struct Segment {
+    /// The start of the first partition. It is [`Bound::Min`] for an adopted table.
+    pub(crate) from: Bound,
+    pub(crate) until: Day,
+    /// An estimate, which is only used to choose the number of buckets.
+    pub(crate) messages: i64,
+}
+
+impl Segment {
+    pub(crate) fn range(self) -> Range {
+        Range {
+            from: self.from,
+            to: Bound::At(self.until.start()),
+        }
+    }
+
+    /// The number of days that it spans. `None` if it has no first day.
+    fn days(self) -> Option<i64> {
+        let first = Day::containing(self.from.instant()?);
+        Some(self.until.number() - first.number())
+    }
+
+    /// Joins this segment with the next one, unless the result would span more than `max_days`.
+    /// Two parts of one partition are always joined.
+    fn joined_with(self, next: Self, max_days: i64) -> Option<Self> {
+        let joined = Self {
+            from: self.from,
+            until: next.until,
+            messages: self.messages + next.messages,
+        };
+        let fits = joined.days().is_some_and(|days| days <= max_days);
+        (fits || self.from == next.from).then_some(joined)
+    }
+}
+
+/// The facts about an inbox from which its next filter follows.
+pub(crate) struct FilterPlanner {
+    /// The ranges of all partitions that still exist, attached or detached, in order.
+    partitions: Vec<Range>,
+    has_default_partition: bool,
+    closed_before: Day,
+    /// The number of days for which a partition is kept, if that is known.
+    lifetime_days: i64,
+    /// The most days that a segment of several partitions spans.
+    segment_days: i64,
+}
+
+/// The next filter: a copy of the current one without the segments whose partitions are gone, plus
+/// the next closed partitions.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) struct NextFilter {
+    /// The positions of the current filter's segments that are copied.
+    pub(crate) kept: Vec<usize>,
+    /// The segments of the new filter. The added messages extend or form the last one.
+    pub(crate) segments: Vec<Segment>,
+    pub(crate) until: Day,
+    pub(crate) buckets: i64,
+}
+
+impl FilterPlanner {
+    pub(crate) fn new(
+        mut partitions: Vec<Range>,
+        has_default_partition: bool,
+        closed_before: Day,
+        policy: &Policy,
+    ) -> Self {
+        partitions.sort();
+        partitions.dedup();
+        let days = |time: Duration| time.as_secs().div_ceil(86_400).cast_signed();
+        let retention_days = policy.retention.map_or(0, days);
+
+        // If partitions outlive their retention, longer segments keep the number of segments low.
+        let closed = partitions
+            .iter()
+            .filter(|range| range.ends_by(closed_before.start()));
+        let stored_days = retention_days.max(closed.count().try_into().unwrap_or_default());
+        let segment_days = (stored_days + SEGMENTS_PER_RETENTION / 2) / SEGMENTS_PER_RETENTION;
+
+        Self {
+            partitions,
+            has_default_partition,
+            closed_before,
+            lifetime_days: retention_days + days(policy.removal_delay),
+            segment_days: segment_days.max(1),
+        }
+    }
+
+    /// Divides the closed days that `base` does not cover into segments, oldest first. Each is one
+    /// step of a build. There is at least one, and their messages are not counted yet.
+    pub(crate) fn pending_segments(&self, base: Option<&Filter>) -> Vec<Segment> {
+        let uncovered = Segment {
+            from: base.map_or(Bound::Min, |base| Bound::At(base.until.start())),
+            until: self.closed_before,
+            messages: 0,
+        };
+
+        let mut segments = Vec::new();
+        for range in &self.partitions {
+            if range.overlaps(uncovered.range()) {
+                let end = range.to.instant().map(Day::containing);
+                let partition = Segment {
+                    from: range.from,
+                    until: end.map_or(uncovered.until, |end| end.min(uncovered.until)),
+                    messages: 0,
+                };
+                self.append(&mut segments, partition);
+            }
+        }
+
+        // The last step completes the filter, even if the latest closed days have no partition.
+        match segments.last_mut() {
+            Some(last) => last.until = uncovered.until,
+            None => segments.push(uncovered),
+        }
+        segments
+    }
+
+    /// Plans the filter that adds the first of the `pending` segments to `base`. Returns `None` if
+    /// `base` is so much too large that a rebuild should begin instead, or if nothing is pending.
+    ///
+    /// 1. A segment is kept for as long as one of its partitions exists.
+    /// 2. The added partitions join the last segment if it has room for them.
+    /// 3. A filter gets the buckets that it will need after a full retention. It keeps that number
+    ///    until it is too small by half, or [`OVERSIZE_FACTOR`] times too large.
+    pub(crate) fn next(&self, base: Option<&Filter>, pending: &[Segment]) -> Option<NextFilter> {
+        let (added, later) = pending.split_first()?;
+        let (kept, mut segments): (Vec<usize>, Vec<Segment>) = base
+            .map_or_else(Vec::new, Filter::segments)
+            .into_iter()
+            .enumerate()
+            .filter(|(_, segment)| self.has_partition_of(*segment))
+            .unzip();
+        self.append(&mut segments, *added);
+
+        let messages = self.expected_messages(&[&segments, later].concat());
+        let needed = buckets_for(messages, FULL_BUCKET_SIZE);
+        let buckets = match base {
+            Some(base) if base.buckets >= needed * OVERSIZE_FACTOR => return None,
+            Some(base) if base.buckets >= needed => base.buckets,
+            Some(_) | None => buckets_for(messages, BUCKET_SIZE),
+        };
+        Some(NextFilter {
+            kept,
+            segments,
+            until: added.until,
+            buckets,
+        })
+    }
+
+    fn append(&self, segments: &mut Vec<Segment>, next: Segment) {
+        if let Some(last) = segments.last_mut()
+            && let Some(joined) = last.joined_with(next, self.segment_days)
+        {
+            *last = joined;
+        } else {
+            segments.push(next);
+        }
+    }
+
+    fn has_partition_of(&self, segment: Segment) -> bool {
+        let overlaps = |range: &Range| range.overlaps(segment.range());
+        // A default partition can hold rows of any day.
+        self.has_default_partition || self.partitions.iter().any(overlaps)
+    }
+
+    /// The number of messages in the filter after a full retention at the average rate of these
+    /// segments. An adopted table counts with its rows, but says nothing about that rate.
+    fn expected_messages(&self, segments: &[Segment]) -> i64 {
+        let mut adopted = 0;
+        let mut daily = 0;
+        let mut busy_days = 0;
+        for segment in segments.iter().filter(|segment| segment.messages > 0) {
+            match segment.days() {
+                Some(days) => {
+                    daily += segment.messages;
+                    busy_days += days;
+                }
+                None => adopted += segment.messages,
+            }
+        }
+
+        let per_day = daily / busy_days.max(1);
+        adopted + daily.max(per_day * self.lifetime_days.min(MAX_EXTRAPOLATED_DAYS))
+    }
+}
+
+/// The smallest power of two of buckets that holds the messages at this average size.
+fn buckets_for(messages: i64, bucket_size: i64) -> i64 {
+    let mut buckets = MIN_BUCKETS;
+    while buckets * bucket_size < messages {
+        buckets *= 2;
+    }
+    buckets
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::service::example::*;
+
+    const MILLION: i64 = 1_000_000;
+
+    /// A planner for these partitions, on the day after the last of them.
+    fn planner(retention_days: u32, days: impl IntoIterator<Item = u32>) -> FilterPlanner {
+        let days: Vec<Day> = days.into_iter().map(day).collect();
+        let policy = Policy {
+            retention: Some(retention_days * DAY),
+            ..Policy::default()
+        };
+        let ranges = days.iter().copied().map(Range::from).collect();
+        FilterPlanner::new(ranges, false, days.last().unwrap().plus(1), &policy)
+    }
+
+    fn segment(from: u32, until: u32, messages: i64) -> Segment {
+        Segment {
+            from: Bound::At(at(from, 0)),
+            until: day(until),
+            messages,
+        }
+    }
+
+    fn filter(buckets: i64, segments: &[Segment]) -> Filter {
+        Filter {
+            buckets,
+            until: segments.last().unwrap().until,
+            stored_segments: segments.to_vec(),
+            ..Filter::default()
+        }
+    }
+
+    #[test]
+    fn a_rebuild_has_one_step_for_each_eighth_of_the_retention() {
+        assert_eq!(planner(7, 1..=7).pending_segments(None).len(), 7);
+        assert_eq!(
+            planner(24, 1..=7).pending_segments(None),
+            [segment(1, 4, 0), segment(4, 7, 0), segment(7, 8, 0)]
+        );
+    }
+
+    #[test]
+    fn a_segment_stays_while_one_of_its_partitions_exists() {
+        let base = filter(1_024, &[1, 3, 5].map(|from| segment(from, from + 2, 0)));
+        for (days, kept) in [
+            (vec![2, 3, 4, 5, 6, 7], vec![0, 1, 2]),
+            (vec![3, 4, 5, 6, 7], vec![1, 2]),
+            (vec![1, 6, 7], vec![0, 2]),
+            (vec![7], vec![]),
+        ] {
+            let mut planner = planner(16, days);
+            let pending = planner.pending_segments(Some(&base));
+            assert_eq!(planner.next(Some(&base), &pending).unwrap().kept, kept);
+
+            planner.has_default_partition = true;
+            assert_eq!(planner.next(Some(&base), &pending).unwrap().kept, [0, 1, 2]);
+        }
+    }
+
+    #[test]
+    fn a_filter_without_segments_is_one_segment_for_all_earlier_days() {
+        let base = Filter {
+            buckets: 1_024,
+            until: day(7),
+            ..Filter::default()
+        };
+        for (days, kept) in [(vec![1, 7], vec![0]), (vec![7], vec![])] {
+            let next = planner(7, days).next(Some(&base), &[segment(7, 8, 0)]);
+            assert_eq!(next.unwrap().kept, kept);
+        }
+    }
+
+    #[test]
+    fn the_buckets_are_chosen_for_a_full_retention_and_change_only_by_a_wide_margin() {
+        let planner = planner(7, 1..=2);
+        let buckets = |base: Option<Filter>, added| {
+            let next = planner.next(base.as_ref(), &[added]);
+            next.map(|next| next.buckets)
+        };
+        let after_one_day = |buckets| Some(filter(buckets, &[segment(1, 2, MILLION)]));
+        let second_day = |messages| segment(2, 3, messages);
+        let adopted = Segment {
+            from: Bound::Min,
+            ..segment(1, 2, MILLION)
+        };
+
+        assert_eq!(buckets(None, segment(1, 2, MILLION)), Some(65_536));
+        assert_eq!(buckets(None, adopted), Some(8_192));
+        for (current, messages, expected) in [
+            (65_536, 0, Some(65_536)),
+            (65_536, 2 * MILLION, Some(65_536)),
+            (65_536, 3 * MILLION, Some(131_072)),
+            (131_072, MILLION, Some(131_072)),
+            (262_144, MILLION, None),
+        ] {
+            let next = buckets(after_one_day(current), second_day(messages));
+            assert_eq!(next, expected, "{current} buckets, {messages} messages");
+        }
+    }
+}
