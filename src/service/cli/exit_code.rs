@@ -41,7 +41,11 @@ pub(super) fn of_run(run: &RunRecord, snapshot: &Snapshot) -> u8 {
 pub(super) fn of_repair(run: &RunRecord, snapshot: &Snapshot) -> u8 {
     // The filter is built by the step that closes days.
     let has_old_filter = failed_steps(run).any(|step| step.phase == Phase::Close);
-    if has_old_filter || snapshot.status == Status::Failing {
+    let has_partial_filter = snapshot
+        .inboxes
+        .iter()
+        .any(|inbox| inbox.filter_progress.is_some());
+    if has_old_filter || has_partial_filter || snapshot.status == Status::Failing {
         ERROR
     } else {
         SUCCESS

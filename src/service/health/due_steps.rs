@@ -282,8 +282,8 @@ impl<'a> DueSteps<'a> {
 
         let summary = "the duplicate filter is out of date";
         let problem = Problem::warning(ProblemKind::Filter, summary).detail(
-            "Duplicates are still detected and closed partitions still expire, but inserts are \
-             slower.",
+            "Duplicates are still detected, but inserts are slower. Partitions still expire, unless \
+             an open transaction keeps them from being closed to inserts.",
         );
         let mut problem = self.with_cause_and_remedy(Phase::Close, problem);
         // During a pause nothing is retried, so the remedy to resume stays.

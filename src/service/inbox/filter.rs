@@ -61,7 +61,8 @@ impl Filter {
         if !self.stored_segments.is_empty() {
             return self.stored_segments.clone();
         }
-        // A filter of version 0.5 is one segment. Its buckets were at least half full.
+        // A filter of version 0.5 is one segment, and is sized like an adopted table. It does not
+        // record its messages, but its buckets were built at least half full.
         vec![Segment {
             from: Bound::Min,
             until: self.until,
@@ -88,8 +89,10 @@ impl Filter {
     /// `pg_upgrade`. Both copy the filter together with the partitions, so it is still correct.
     pub(crate) fn is_restored(&self, partitions: &[Relation]) -> bool {
         let is_all_new = !partitions.iter().any(|day| self.was_built_with(day));
-        // The partitions are also all new once a filter that cannot be replaced has outlived them.
-        is_all_new && partitions.iter().any(|day| self.misses(day))
+        // They are also all new if builds have failed until the old ones expired. But then the
+        // partition that follows the filter has expired too.
+        let mut ranges = partitions.iter().filter_map(Relation::range);
+        is_all_new && ranges.any(|range| range.contains(self.until.start()))
     }
 
     /// Whether the partition has stayed attached since the filter was built.
@@ -188,6 +191,8 @@ pub(crate) struct NextFilter {
     pub(crate) segments: Vec<Segment>,
     pub(crate) until: Day,
     pub(crate) buckets: i64,
+    /// Whether it has so many more buckets than it needs that a rebuild is worth its cost.
+    pub(crate) is_oversized: bool,
 }
 
 impl FilterPlanner {
@@ -248,36 +253,39 @@ impl FilterPlanner {
         segments
     }
 
-    /// Plans the filter that adds the first of the `pending` segments to `base`. Returns `None` if
-    /// `base` is so much too large that a rebuild should begin instead, or if nothing is pending.
+    /// Plans the filter that adds one pending segment to `base`. `later` has the remaining ones.
     ///
     /// 1. A segment is kept for as long as one of its partitions exists.
     /// 2. The added partitions join the last segment if it has room for them.
     /// 3. A filter gets the buckets that it will need after a full retention. It keeps that number
-    ///    until it is too small by half, or [`OVERSIZE_FACTOR`] times too large.
-    pub(crate) fn next(&self, base: Option<&Filter>, pending: &[Segment]) -> Option<NextFilter> {
-        let (added, later) = pending.split_first()?;
+    ///    until they would be fuller than [`FULL_BUCKET_SIZE`]. Only a rebuild lowers it.
+    pub(crate) fn next(
+        &self,
+        base: Option<&Filter>,
+        added: Segment,
+        later: &[Segment],
+    ) -> NextFilter {
         let (kept, mut segments): (Vec<usize>, Vec<Segment>) = base
             .map_or_else(Vec::new, Filter::segments)
             .into_iter()
             .enumerate()
             .filter(|(_, segment)| self.has_partition_of(*segment))
             .unzip();
-        self.append(&mut segments, *added);
+        self.append(&mut segments, added);
 
         let messages = self.expected_messages(&[&segments, later].concat());
         let needed = buckets_for(messages, FULL_BUCKET_SIZE);
         let buckets = match base {
-            Some(base) if base.buckets >= needed * OVERSIZE_FACTOR => return None,
             Some(base) if base.buckets >= needed => base.buckets,
             Some(_) | None => buckets_for(messages, BUCKET_SIZE),
         };
-        Some(NextFilter {
+        NextFilter {
             kept,
             segments,
             until: added.until,
             buckets,
-        })
+            is_oversized: buckets >= needed * OVERSIZE_FACTOR,
+        }
     }
 
     fn append(&self, segments: &mut Vec<Segment>, next: Segment) {
@@ -381,10 +389,10 @@ mod tests {
         ] {
             let mut planner = planner(16, days);
             let pending = planner.pending_segments(Some(&base));
-            assert_eq!(planner.next(Some(&base), &pending).unwrap().kept, kept);
+            assert_eq!(planner.next(Some(&base), pending[0], &[]).kept, kept);
 
             planner.has_default_partition = true;
-            assert_eq!(planner.next(Some(&base), &pending).unwrap().kept, [0, 1, 2]);
+            assert_eq!(planner.next(Some(&base), pending[0], &[]).kept, [0, 1, 2]);
         }
     }
 
@@ -396,8 +404,8 @@ mod tests {
             ..Filter::default()
         };
         for (days, kept) in [(vec![1, 7], vec![0]), (vec![7], vec![])] {
-            let next = planner(7, days).next(Some(&base), &[segment(7, 8, 0)]);
-            assert_eq!(next.unwrap().kept, kept);
+            let next = planner(7, days).next(Some(&base), segment(7, 8, 0), &[]);
+            assert_eq!(next.kept, kept);
         }
     }
 
@@ -405,8 +413,8 @@ mod tests {
     fn the_buckets_are_chosen_for_a_full_retention_and_change_only_by_a_wide_margin() {
         let planner = planner(7, 1..=2);
         let buckets = |base: Option<Filter>, added| {
-            let next = planner.next(base.as_ref(), &[added]);
-            next.map(|next| next.buckets)
+            let next = planner.next(base.as_ref(), added, &[]);
+            (!next.is_oversized).then_some(next.buckets)
         };
         let after_one_day = |buckets| Some(filter(buckets, &[segment(1, 2, MILLION)]));
         let second_day = |messages| segment(2, 3, messages);

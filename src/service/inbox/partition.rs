@@ -88,14 +88,10 @@ impl Partition {
             .is_some_and(|marker| !marker.holds.is_empty())
     }
 
-    pub(crate) fn is_detached(&self) -> bool {
-        matches!(self.stage, Stage::Detached(_))
-    }
-
     /// Whether the partition was detached and has lost inboxd's comment. A run neither attaches nor
     /// replaces it until an operator restores the comment or acknowledges the loss.
     pub(crate) fn is_detached_and_unmarked(&self) -> bool {
-        self.is_detached() && self.marker.is_none()
+        matches!(self.stage, Stage::Detached(_)) && self.marker.is_none()
     }
 
     /// Whether a run has started to detach this partition in order to remove it.

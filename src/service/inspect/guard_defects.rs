@@ -358,6 +358,8 @@ mod tests {
             facts.day(22).attach_version = "122:2".into() => [];
             { facts.day(21).attach_version.clear(); facts.day(21).is_detach_pending = true } => [];
             facts.restore() => [];
+            // Builds have failed until all partitions that the filter knew had expired.
+            facts.table.partitions = vec![partition(17), partition(30)] => [UnknownRows];
         }
     }
 

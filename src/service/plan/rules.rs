@@ -84,6 +84,7 @@ fn plan_during_pause(inbox: &Inbox, conditions: Conditions) -> Vec<Step> {
     if let Some(state) = &inbox.guard
         && state.is_filter_requested
         && !state.is_pinned
+        && inbox.guard_defects().next().is_none()
     {
         steps.extend(guard::reset(inbox, conditions.now));
         steps.extend(guard::close(inbox, conditions.now));
@@ -225,7 +226,12 @@ mod tests {
             {
                 facts.change_guard(|state| state.is_filter_requested = true);
                 facts.objects().latest_day = Some(BYPASSED.into());
-            } => "reset the guard, build the filter";
+                facts.change_guard(|state| state.filter = None);
+            } => "reset the guard, build the filter, remove the old filter days.inbox_filter_1";
+            {
+                facts.change_guard(|state| state.is_filter_requested = true);
+                facts.filter_table().triggers.clear();
+            } => "";
             {
                 facts.change_guard(|state| state.is_filter_requested = true);
                 facts.change_guard(|state| state.is_pinned = true);

@@ -23,18 +23,13 @@ pub(crate) const LONGEST: Duration = Duration::from_hours(24 * 24);
 
 /// The limit for a statement that may read all of a table, including its partitions.
 pub(crate) async fn of_table(session: &mut Session, table: &Parent) -> Result<Duration> {
-    of_tables(session, table, Vec::new()).await
+    of_parts(session, table, vec![table.oid]).await
 }
 
 /// The limit for a statement that may read any partition of an inbox, attached or detached.
 pub(crate) async fn of_inbox(session: &mut Session, inbox: &Inbox) -> Result<Duration> {
-    let detached = inbox.partitions.iter().filter(|day| day.is_detached());
-    of_tables(
-        session,
-        &inbox.parent,
-        detached.map(|day| day.oid).collect(),
-    )
-    .await
+    let partitions = inbox.partitions.iter().map(|day| day.oid).collect();
+    of_parts(session, &inbox.parent, partitions).await
 }
 
 /// Runs a query that may read all of a table, as the table's owner, and parses its JSON value.
@@ -49,12 +44,12 @@ pub(crate) async fn fetch_json<T: DeserializeOwned>(
         .await
 }
 
-async fn of_tables(session: &mut Session, table: &Parent, others: Vec<u32>) -> Result<Duration> {
+async fn of_parts(session: &mut Session, table: &Parent, parts: Vec<u32>) -> Result<Duration> {
     // The rows of a distributed table are on other servers, so its size is not known here.
     if table.is_distributed() {
         return Ok(LONGEST);
     }
-    let bytes = statistics::total_bytes(session, [table.oid].into_iter().chain(others)).await?;
+    let bytes = statistics::total_bytes(session, parts).await?;
     Ok(for_bytes(bytes))
 }
 

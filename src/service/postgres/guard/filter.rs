@@ -85,18 +85,26 @@ async fn plan_next(
     let planner = read_planner(session, inbox, guard).await?;
     if let Some(base) = filter_to_copy(guard) {
         let pending = count_pending(session, guard, &planner, Some(base)).await?;
-        if let Some(next) = planner.next(Some(base), &pending) {
-            return Ok((Some(base.clone()), next));
+        let copy = plan_first_of(&pending, &planner, Some(base))?;
+        // A filter that is too large is better than a rebuild that cannot finish.
+        if !copy.is_oversized || try_rebuild(session, inbox).await.is_err() {
+            return Ok((Some(base.clone()), copy));
         }
     }
 
     let pending = count_pending(session, guard, &planner, None).await?;
-    Ok((None, first_step(&planner, &pending)?))
+    Ok((None, plan_first_of(&pending, &planner, None)?))
 }
 
-fn first_step(planner: &FilterPlanner, pending: &[Segment]) -> Result<NextFilter> {
-    let first = planner.next(None, pending);
-    first.ok_or_else(|| Error::bug("the rebuild of a filter has no step"))
+fn plan_first_of(
+    pending: &[Segment],
+    planner: &FilterPlanner,
+    base: Option<&Filter>,
+) -> Result<NextFilter> {
+    match pending {
+        [first, later @ ..] => Ok(planner.next(base, *first, later)),
+        [] => Err(Error::bug("the build of a filter has no step")),
+    }
 }
 
 /// Returns the current filter, unless it is damaged or may lack rows of the days that it covers.
@@ -106,7 +114,9 @@ fn filter_to_copy(guard: &Guard) -> Option<&Filter> {
     let name = guard.names.filter(current.number);
     let table = parent.filters().find(|table| table.name == name)?;
 
-    let is_damaged = table.marker().is_some_and(|marker| marker.is_damaged);
+    // Without its index, the copy would scan the whole table for each bucket.
+    let is_damaged =
+        table.index_count == 0 || table.marker().is_some_and(|marker| marker.is_damaged);
     let misses_rows = parent.partitions.iter().any(|day| current.misses(day));
     (!is_damaged && !misses_rows).then_some(current)
 }
@@ -202,7 +212,7 @@ pub(crate) async fn try_rebuild(session: &mut Session, inbox: &Inbox) -> Result<
     let planner = read_planner(session, inbox, &guard).await?;
     let mut pending = count_pending(session, &guard, &planner, None).await?;
     pending.sort_by_key(|segment| Reverse(segment.messages));
-    let largest = first_step(&planner, &pending)?;
+    let largest = plan_first_of(&pending, &planner, None)?;
 
     let number = next_free_number(&guard);
     let from = pending[0].from.instant().map(Day::containing);

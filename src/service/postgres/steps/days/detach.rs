@@ -49,7 +49,11 @@ pub(crate) async fn apply(session: &mut Session, inbox: &Inbox, day: &Target) ->
     let mut checks = vec![lock_limits::yield_to_dump_sql(partition, &parent.name)];
     checks.extend(check_removal_sql(partition, inbox, Expected::Attached));
     checks.push(partitions::begin_removal_sql(inbox, partition));
-    lock_limits::execute(session, inbox, Part::Transaction(checks)).await?;
+    // The check of `keep_while` reads the day. Inserts would queue behind a migration that waits.
+    session.yields_to_migrations = true;
+    let checked = lock_limits::execute(session, inbox, Part::Transaction(checks)).await;
+    session.yields_to_migrations = false;
+    checked?;
 
     let detach = detach_sql(inbox, day);
     let part = if lock_limits::needs_plain_detach(parent) {
