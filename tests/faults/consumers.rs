@@ -37,7 +37,11 @@ pub(crate) async fn consume(
         let count = if style == Style::Batch { 10 } else { 1 };
         let ids = messages.lock().unwrap().next(count, &mut random);
         if ids.is_empty() {
-            return;
+            if messages.lock().unwrap().ended {
+                return;
+            }
+            tokio::time::sleep(Duration::from_millis(20)).await;
+            continue;
         }
         let before = allowed.lock().unwrap().clone();
         let start = Instant::now();

@@ -7,7 +7,9 @@ use rand::RngExt;
 use rand::seq::IndexedRandom;
 use sqlx::PgConnection;
 
+use crate::support::filter::{insert_many, without_guard};
 use crate::support::inbox::partitions;
+use crate::support::scenario::attempt;
 use crate::world::World;
 
 #[derive(Debug, Clone, Copy)]
@@ -27,10 +29,13 @@ enum Fault {
     ClockAhead,
     ClockBehind,
     ForgottenMessage,
+    OtherRetention,
+    Burst,
+    QuietDay,
     UndoAndAdopt,
 }
 
-const FAULTS: [Fault; 15] = [
+const FAULTS: [Fault; 19] = [
     Fault::LongReader,
     Fault::SlowWriter,
     Fault::Analyze,
@@ -44,10 +49,21 @@ const FAULTS: [Fault; 15] = [
     Fault::ClockAhead,
     Fault::ClockBehind,
     Fault::ForgottenMessage,
+    Fault::Burst,
+    Fault::QuietDay,
+    // Twice as often as the others, so that one change is often followed by another.
+    Fault::OtherRetention,
+    Fault::OtherRetention,
     // Twice as often as the others, because most undos are killed before their end.
     Fault::UndoAndAdopt,
     Fault::UndoAndAdopt,
 ];
+
+/// With these retentions, a segment of the filter has one, two or three days.
+const RETENTION_DAYS: [i64; 4] = [7, 8, 13, 20];
+
+/// Enough messages on one day to double the buckets of the smallest filter.
+const BURST: u32 = 200_000;
 
 /// A fault that lasts until the end of a day.
 pub(crate) struct Standing {
@@ -61,16 +77,20 @@ enum Undo {
     Sql(&'static str),
     Resume,
     HostClock,
+    Traffic,
 }
 
 /// Injects a random fault. Returns it if it lasts.
 pub(crate) async fn begin(world: &mut World, day: i64) -> Option<Standing> {
-    let until = day + world.random.random_range(0..4);
     let today = world.partition_name(0);
     let names = partitions(&world.admin).await.into_keys();
     let past: Vec<String> = names.filter(|name| *name < today).collect();
     let past = past.choose(&mut world.random);
     let fault = *FAULTS.choose(&mut world.random).unwrap();
+    let until = match fault {
+        Fault::QuietDay => day + 1,
+        _ => day + world.random.random_range(0..4),
+    };
     world.note(format!("  {fault:?} until day {until}, with {past:?}"));
     let undo = inject(world, fault, past).await?;
     Some(Standing { until, fault, undo })
@@ -133,8 +153,24 @@ async fn inject(world: &mut World, fault: Fault, past: Option<&String>) -> Optio
             wrong_clock(world, TimeDelta::days(40)).await;
         }
         Fault::ClockBehind => wrong_clock(world, TimeDelta::hours(-26)).await,
+        Fault::OtherRetention => {
+            let days = *RETENTION_DAYS.choose(&mut world.random).unwrap();
+            world.change_retention(days).await;
+        }
+        Fault::Burst if !world.had_burst => {
+            // It fails if a person has dropped today's partition.
+            let loaded = attempt(&world.admin, &without_guard(&insert_many(BURST))).await;
+            world.note(format!("  the burst: {loaded:?}"));
+            world.had_burst = loaded.is_ok();
+        }
+        Fault::QuietDay => {
+            world.messages.lock().unwrap().is_quiet = true;
+            return Some(Undo::Traffic);
+        }
         // This also replaces a fault that is not possible now.
-        Fault::ForgottenMessage | Fault::SlowWriter | Fault::DifferentClocks => forget(world).await,
+        Fault::ForgottenMessage | Fault::SlowWriter | Fault::DifferentClocks | Fault::Burst => {
+            forget(world).await
+        }
     }
     None
 }
@@ -186,6 +222,7 @@ impl Standing {
             Undo::Disconnect(session) => drop(session),
             Undo::Sql(sql) => world.admin.execute(sql).await,
             Undo::Resume => drop(world.command(&["resume"]).await),
+            Undo::Traffic => world.messages.lock().unwrap().is_quiet = false,
             Undo::HostClock => {
                 world.host_clock_error = TimeDelta::zero();
                 world.show(world.now);

@@ -6,8 +6,8 @@ use rand::RngExt;
 use rand::rngs::StdRng;
 use uuid::Uuid;
 
-/// Every message is delivered again within this time, which is shorter than the retention of 7
-/// days.
+/// Every message is delivered again within this time, which is shorter than the shortest
+/// retention of 7 days.
 const REDELIVERED_FOR_DAYS: i64 = 6;
 
 #[derive(Default)]
@@ -29,6 +29,8 @@ pub(crate) struct Messages {
     pub(crate) acknowledged: usize,
     /// Whether new messages still arrive.
     pub(crate) ended: bool,
+    /// Whether only the unacknowledged messages are delivered for now.
+    pub(crate) is_quiet: bool,
     /// Whether an undo or an adoption is under way.
     pub(crate) is_adopting: bool,
 }
@@ -41,7 +43,7 @@ impl Messages {
             self.processed.pop_front();
         }
         let mut delivery = || match random.random_range(0..3) {
-            _ if self.ended => self.pending.pop_front(),
+            _ if self.ended || self.is_quiet => self.pending.pop_front(),
             0 if !self.pending.is_empty() => self.pending.pop_front(),
             1 if !self.processed.is_empty() => {
                 let (_, id) = self.processed[random.random_range(0..self.processed.len())];

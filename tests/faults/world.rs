@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
-use chrono::{DateTime, TimeDelta, TimeZone, Utc};
+use chrono::{DateTime, NaiveDate, TimeDelta, TimeZone, Utc};
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
 use rand::{RngExt, SeedableRng};
@@ -31,6 +31,9 @@ const STATEMENTS: [&str; 5] = [
 ];
 const CONSUMERS: u64 = 4;
 
+/// The retention at the start and at the end. It is longer than the default, and no run is given it.
+const USUAL_RETENTION_DAYS: i64 = 8;
+
 pub(crate) struct World {
     pub(crate) server: Server,
     /// The clock of the hosts on which inboxd runs. It agrees with the server's unless a fault
@@ -49,8 +52,13 @@ pub(crate) struct World {
     pub(crate) was_far_ahead: bool,
     /// The partition that is on hold.
     pub(crate) held: Option<String>,
+    /// Whether a burst of messages was loaded. There is at most one, because it slows the checks.
+    pub(crate) had_burst: bool,
     pub(crate) history: Arc<Mutex<Vec<String>>>,
     start: Instant,
+    retention_days: i64,
+    /// The end of the last filter that a check has seen.
+    filter_until: NaiveDate,
     partitions: BTreeMap<String, DateTime<Utc>>,
     background: Vec<JoinHandle<()>>,
 }
@@ -71,7 +79,8 @@ impl World {
         let create = format!("grant create on database {} to inboxd", admin.name());
         admin.execute(&create).await;
         let (service, consumer) = (admin.as_role("inboxd"), admin.as_role("consumer"));
-        inboxd(&service, &["init", "--retention", "8d"])
+        let retention = format!("--retention={USUAL_RETENTION_DAYS}d");
+        inboxd(&service, &["init", &retention])
             .clock(&host_clock)
             .run()
             .await
@@ -108,8 +117,11 @@ impl World {
             now,
             was_far_ahead: false,
             held: None,
+            had_burst: false,
             history: Arc::default(),
             start: Instant::now(),
+            retention_days: USUAL_RETENTION_DAYS,
+            filter_until: now.date_naive(),
             partitions,
             background,
         }
@@ -147,8 +159,12 @@ impl World {
             if self.held.is_some() {
                 self.hold_or_release().await;
             }
+            if self.retention_days != USUAL_RETENTION_DAYS {
+                self.change_retention(USUAL_RETENTION_DAYS).await;
+            }
         }
         assert_eq!(self.held, None, "the hold could not be released");
+        assert_eq!(self.retention_days, USUAL_RETENTION_DAYS);
         for day in days + 1..=days + 12 {
             self.begin_day(day);
             for time in [TimeDelta::minutes(90), TimeDelta::hours(13)] {
@@ -229,6 +245,20 @@ impl World {
         }
     }
 
+    /// Stores another retention, unless a lock blocks that.
+    pub(crate) async fn change_retention(&mut self, days: i64) {
+        let retention = format!("--retention={days}d");
+        let output = self.program(&["policy", &retention]).run().await;
+        self.note(format!(
+            "  policy {retention}: {:?} {}",
+            output.code,
+            output.stderr.trim()
+        ));
+        if output.code == Some(0) {
+            self.retention_days = days;
+        }
+    }
+
     /// Runs maintenance. Afterwards inserts must work.
     pub(crate) async fn run(&mut self) -> Output {
         let output = self.program(&["run"]).run().await;
@@ -243,6 +273,7 @@ impl World {
             ));
         }
         self.check().await;
+        self.check_filter().await;
         // A day that a person has dropped excuses failed inserts until it is back. A run cannot
         // create it during a pause, or without the right to.
         let exists = |days| self.partitions.contains_key(&self.partition_name(days));

@@ -2,6 +2,7 @@
 
 mod bulk_loads;
 mod duplicates;
+mod filter;
 mod locks;
 mod midnight;
 mod traps;

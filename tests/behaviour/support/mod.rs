@@ -10,6 +10,7 @@
 mod clock;
 pub(crate) mod consumer;
 mod database;
+pub(crate) mod filter;
 pub(crate) mod inbox;
 mod pgbouncer;
 pub(crate) mod postgres;

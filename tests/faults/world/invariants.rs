@@ -1,10 +1,9 @@
 //! The checks after each run, at the end, and all the time.
 
 use super::*;
+use crate::support::filter::check_filter;
 use crate::support::inbox::blockers;
 
-/// Longer than the default, and given to `init` alone.
-const RETENTION: TimeDelta = TimeDelta::days(8);
 const REMOVAL_DELAY: TimeDelta = TimeDelta::hours(24);
 
 impl World {
@@ -25,7 +24,7 @@ impl World {
             .iter()
             .filter(|(name, _)| !partitions.contains_key(*name))
         {
-            let expired_for = self.now - RETENTION - *end;
+            let expired_for = self.now - TimeDelta::days(self.retention_days) - *end;
             assert!(
                 expired_for >= delay,
                 "{name} was removed {expired_for} after it had expired"
@@ -49,6 +48,19 @@ impl World {
             self.background.swap_remove(task).await.unwrap();
             panic!("a consumer has ended");
         }
+    }
+
+    /// The filter has each key of the days that it covers, and no rebuild begins with an empty one.
+    pub(super) async fn check_filter(&mut self) {
+        let Some(coverage) = check_filter(&self.admin).await else {
+            return;
+        };
+        let is_rebuilding = coverage.until < self.filter_until;
+        assert!(
+            coverage.has_oldest_partition || !is_rebuilding,
+            "a rebuild has installed a filter without the oldest partition: {coverage:?}"
+        );
+        self.filter_until = coverage.until;
     }
 
     /// A day that a person has detached lets duplicates in, and the warning about them outlasts
@@ -100,7 +112,7 @@ impl World {
         let first = *partitions(&self.admin).await.values().min().unwrap();
         // A day that was closed by a clock far ahead is kept for that much longer.
         let margin = TimeDelta::days(if self.was_far_ahead { 50 } else { 1 });
-        let expected = self.now - RETENTION - REMOVAL_DELAY - margin;
+        let expected = self.now - TimeDelta::days(self.retention_days) - REMOVAL_DELAY - margin;
         assert!(
             first >= expected,
             "a partition that ended on {first} was not removed"

@@ -3,7 +3,6 @@
 use super::*;
 
 const UNDO: &[&str] = &["adopt", "--undo"];
-const ADOPT: &[&str] = &["adopt", "--yes", "--retention=8d"];
 const CANCEL: &[&str] = &["adopt", "--undo", "--cancel"];
 
 /// The errors that other faults cause: a refusal, a view of a day, and a missing day.
@@ -29,9 +28,11 @@ impl World {
         if self.admin.is_inbox_ordinary().await {
             let grant = "grant create on schema inboxd_partitions to inboxd";
             self.admin.execute(grant).await;
-            self.kill_after(Duration::from_millis(delay / 4), ADOPT)
+            let retention = format!("--retention={}d", self.retention_days);
+            let adopt = ["adopt", "--yes", &retention];
+            self.kill_after(Duration::from_millis(delay / 4), &adopt)
                 .await;
-            self.program(ADOPT).run().await.success();
+            self.program(&adopt).run().await.success();
         } else {
             self.kill_after(Duration::from_secs(50), CANCEL).await;
         }
