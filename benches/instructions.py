@@ -7,7 +7,7 @@ import signal
 
 from report import markdown
 from server import private_server, progress, wait, wait_until
-from speed import NUMBER, Comparison
+from speed import NUMBER, PAIR, Comparison
 from tables import INBOXD, ORDINARY, PARTMAN, RIVALS
 
 # A session's first messages load the catalog and make plans. A session that sends only those is
@@ -66,16 +66,17 @@ def measure(options):
     least = 2 * max(options.retention) * (options.turn + 3 * FIRST_MESSAGES)
     if options.messages < least:
         raise SystemExit(f"a day has too few messages for a turn: use --messages {least}")
+    compared = RIVALS if options.rivals else PAIR
     results = {}
     for retention in options.retention:
         with private_server(options.folder) as server:
-            comparison = Comparison(server, RIVALS, retention, options)
+            comparison = Comparison(server, compared, retention, options)
             comparison.fill()
             valgrind = ["valgrind", "--tool=cachegrind", "--cache-sim=no",
                         f"--cachegrind-out-file={server.folder}/counts.%p"]
             server.start(valgrind, shared_buffers="256MB", fsync="off", full_page_writes="off",
                          autovacuum="off", io_method="sync")
-            results[retention] = {table.name: count_table(comparison, table) for table in RIVALS}
+            results[retention] = {table.name: count_table(comparison, table) for table in compared}
             server.stop(signal.SIGINT)
     return results
 

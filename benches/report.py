@@ -10,7 +10,7 @@ RATIOS = ((INBOXD, ORDINARY), (INBOXD, SEARCHING_TRIGGER), (INBOXD, KEY_TABLE),
 
 # The rule for memory, as in docs/performance.md and src/service/adopt/memory.rs, for a UUID.
 INDEX_BYTES_PER_MESSAGE = 50
-FILTER_BYTES_PER_MESSAGE = 10
+FILTER_BYTES_PER_MESSAGE = 7
 
 
 def cell(values, number=plots.number):
@@ -125,13 +125,8 @@ def render_nights(title, nights):
               "longest_ms": "longest message meanwhile, ms",
               "control_ms": "longest message afterwards, ms",
               "memory_mb": "peak memory of the service, MB"}
-    columns = {}
-    for name, is_copy in ("filter copied", True), ("built from all days", False):
-        if some := [night for night in nights if night["is_copy"] == is_copy]:
-            columns[f"{name}, {len(some)} of {len(nights)} nights"] = some
-    return markdown(title, columns, [
-        [label, *(cell([night[what] for night in some]) for some in columns.values())]
-        for what, label in labels.items()])
+    return markdown(title, [f"{len(nights)} nights"], [
+        [label, cell([night[what] for night in nights])] for what, label in labels.items()])
 
 
 def render_loads(title, loads):

@@ -60,6 +60,12 @@ LOADS = {
 }
 
 
+def transaction_ms(line):
+    """Reads a line of pgbench's log. With --rate, the wait for a free client does not count."""
+    _, _, total_us, _, _, _, *lag_us = map(int, line.split())
+    return (total_us - sum(lag_us)) / 1000
+
+
 def choose_loads(options):
     """The loads that the options name, each with the tables that take turns."""
     loads = [LOADS[name] for name in options.loads]
@@ -153,7 +159,7 @@ class Comparison:
                         "checkpoint", table=table)
 
     @contextlib.contextmanager
-    def send(self, table, load, first, limit):
+    def send(self, table, load, first, *limits):
         """Yields a running pgbench, and a dictionary that has its results after the block."""
         clients, result = self.options.clients, {}
         insert = table.insert(NUMBER) if load.batch == 1 else table.insert(
@@ -165,7 +171,7 @@ class Comparison:
             {load.script.format(insert=insert)}""")
         with tempfile.TemporaryDirectory(dir=self.server.folder) as logs:
             pgbench = self.server.spawn(
-                ["pgbench", "-n", "-Mprepared", f"-c{clients}", "-j2", "-Dsent=0", limit,
+                ["pgbench", "-n", "-Mprepared", f"-c{clients}", "-j2", "-Dsent=0", *limits,
                  "-f", script, "--log", f"--log-prefix={logs}/log"],
                 table, stdout=subprocess.PIPE, stderr=self.server.log, text=True)
             try:
@@ -174,7 +180,7 @@ class Comparison:
                 wait(pgbench)
             finally:
                 pgbench.kill()
-            times = sorted(int(line.split()[2]) / 1000 for log in Path(logs).iterdir()
+            times = sorted(transaction_ms(line) for log in Path(logs).iterdir()
                            for line in log.read_text().splitlines())
         result.update(rate=float(re.search(r"tps = ([\d.]+)", output)[1]) * load.batch,
                       p99_ms=times[len(times) * 99 // 100], longest_ms=times[-1])
@@ -202,18 +208,10 @@ class Comparison:
         self.server.sql("set work_mem = '256MB'",
                         *table.fill(first + int(rows), first + self.per_day, SORTED), table=table)
         self.server.clock.set(days=self.retention + 1 + run, hours=0.1)
-        known = self.count_fingerprints()
         night["longest_ms"] = self.longest_message_ms(lambda: night.update(self.serve()))
-        # A filter that is built from all days leaves out those that were removed.
-        night["is_copy"] = self.count_fingerprints() >= known + self.per_day
         control_seconds = min(night["seconds"], CONTROL_SECONDS)
         night["control_ms"] = self.longest_message_ms(lambda: time.sleep(control_seconds))
         return night
-
-    def count_fingerprints(self):
-        name = self.server.sql(NEWEST_FILTER, table=tables.INBOXD)
-        return int(self.server.sql(f"select sum(octet_length(fingerprints)) / 4 from {name}",
-                                   table=tables.INBOXD))
 
     def serve(self):
         """Runs the service until its first run is over."""

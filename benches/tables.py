@@ -180,7 +180,7 @@ class Inboxd(Table):
     def without_guard(self):
         """A statement that switches the guard off, and one that switches it on again.
 
-        They edit the catalog, so that no run notices it and builds its filter from all days.
+        They edit the catalog, so that no run notices it and rebuilds the filter.
         """
         edit = ("update pg_proc set prosrc = replace(prosrc, E'\\n{}\\n', E'\\n{}\\n') "
                 "where oid = to_regproc('inbox_guard')")
