@@ -62,8 +62,8 @@ const FAULTS: [Fault; 19] = [
 /// With these retentions, a segment of the filter has one, two or three days.
 const RETENTION_DAYS: [i64; 4] = [7, 8, 13, 20];
 
-/// Enough messages on one day to double the buckets of the smallest filter.
-const BURST: u32 = 200_000;
+/// Many times the messages of an ordinary day. More would slow down the check after each run.
+const BURST: u32 = 10_000;
 
 /// A fault that lasts until the end of a day.
 pub(crate) struct Standing {

@@ -88,11 +88,14 @@ fn comparison(state: &Value) -> String {
             where inhparent = 'inbox'::regclass and not inhdetachpending
           ), missed as (
             select inbox_day, count(*) as keys
-            from inbox
-            cross join uuid_hash_extended(message_id, {seed}) as hash
-            join inbox_filter_{number} on bucket = hash & ({buckets} - 1)
-            where inbox_day < '{until}' and inbox.tableoid in (select oid from attached)
-              and position(substring(int8send(hash) for 4) in fingerprints) = 0
+            from (
+              select inbox_day, uuid_hash_extended(message_id, {seed}) as hash from inbox
+              where inbox_day < '{until}' and tableoid = any (array(select oid from attached))
+            ) as stored
+            -- A subquery for each key uses the filter's index, whatever the statistics are.
+            where position(substring(int8send(hash) for 4) in (
+              select fingerprints from inbox_filter_{number} where bucket = hash & ({buckets} - 1)
+            )) = 0
             group by inbox_day
           )
           select (select string_agg(keys || ' of ' || inbox_day, ', ') from missed),
