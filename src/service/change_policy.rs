@@ -11,7 +11,7 @@ use crate::service::{
     postgres::{
         Audit, Event, EventKind, Session, catalog,
         ddl::{comments, keep_while},
-        store::inboxes,
+        store::{self, inboxes},
     },
 };
 
@@ -49,8 +49,8 @@ pub(crate) async fn change(
     let event = Event::new(EventKind::Policy, Some(inbox.name()), text).by(audit);
     let mut statements = comments::store_policy_sql(&changed);
     statements.extend(keep_while::compile_sql(&changed, settings.condition()));
-    statements.push(inboxes::save_sql(&changed.stored));
-    statements.push(event.insert_sql());
+    let records = [inboxes::save_sql(&changed.stored), event.insert_sql()];
+    statements.extend(records.map(store::unless_disk_is_full_sql));
     session.execute_as(&inbox.parent.owner, statements).await?;
     Ok(Some(description))
 }
@@ -61,7 +61,7 @@ pub(crate) fn preview(inbox: &Inbox, settings: &Settings, now: DateTime<Utc>) ->
     if inbox.parent.has_unreadable_policy() {
         return changed;
     }
-    changed.stored.change(settings, now);
+    changed.apply_settings(settings, now);
     // The observation has advanced `removed_until` over the days that the old retention was about
     // to remove. A new retention may keep them, so go back to the stored value.
     if let Some(stored) = inbox.parent.stored_policy() {

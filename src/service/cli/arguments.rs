@@ -128,6 +128,7 @@ pub(super) enum Command {
     #[command(after_help = "Examples:
   inboxd acknowledge 2026-12-21 --reason \"dropped by mistake, no backup\"
   inboxd acknowledge --doubled --reason \"refunded the double payments\"
+  inboxd acknowledge --policy --reason \"7 days are enough\"
   inboxd acknowledge --publication search --reason \"it reads only the table products\"")]
     Acknowledge(Acknowledge),
     /// Reinstall the guard trigger and rebuild the duplicate filter, while consumers keep working.
@@ -321,12 +322,16 @@ pub(super) struct OnDay {
 #[derive(Args)]
 pub(super) struct Acknowledge {
     /// The UTC days whose messages are lost.
-    #[arg(value_name = "YYYY-MM-DD", required_unless_present_any = ["doubled", "publication"])]
+    #[arg(value_name = "YYYY-MM-DD", required_unless_present_any = ["doubled", "policy", "publication"])]
     pub(super) days: Vec<Day>,
 
     /// Stop warning about doubled messages, or about a count of them that has failed.
     #[arg(long, conflicts_with_all = ["days", "publication"])]
     pub(super) doubled: bool,
+
+    /// Stop warning that a change of the policy lets more data go. The removal delay still applies.
+    #[arg(long, conflicts_with_all = ["days", "doubled", "publication"])]
+    pub(super) policy: bool,
 
     /// Stop warning about this publication, because all of its readers ignore the inbox.
     #[arg(long, value_name = "NAME", conflicts_with = "days")]

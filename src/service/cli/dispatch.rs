@@ -164,10 +164,11 @@ fn database_contexts(config: &Config, stop: &CancellationToken) -> Result<Vec<Co
         !config.targets.is_empty(),
         "no database is configured: set DATABASE_URL=postgres://user:password@host/database"
     );
-    let contexts = config
-        .targets
-        .iter()
-        .map(|target| Context::new(target.database.clone(), target.scope.clone(), stop.clone()))
-        .collect();
+    let mut contexts = Vec::new();
+    for target in &config.targets {
+        let mut context = Context::new(target.database.clone(), target.scope.clone(), stop.clone());
+        context.max_postponement = config.schedule.max_postponement();
+        contexts.push(context);
+    }
     Ok(contexts)
 }

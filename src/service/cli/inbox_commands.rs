@@ -112,7 +112,10 @@ async fn check_and_record(context: &Context) -> Result<Snapshot> {
     if !snapshot.stale {
         let problems = snapshot.seen_problems(context.scope.clone());
         let mut session = context.database.connect().await?;
-        problems.record(&mut session).await?;
+        // The result of the command matters more than its history, as when the disk is full.
+        if let Err(error) = problems.record(&mut session).await {
+            tracing::warn!(%error, "could not write the history");
+        }
     }
     Ok(snapshot)
 }
@@ -147,12 +150,18 @@ async fn release_day(context: &Context, day: Day) -> Result<Output> {
     Output::new(&json!({ "inbox": inbox, "day": day }), text)
 }
 
-/// Acknowledges the doubled messages, a publication, or else the loss of the given days.
+/// Acknowledges what the flags name, or else the loss of the given days.
 async fn acknowledge(context: &Context, options: &Acknowledge) -> Result<Output> {
     if options.doubled {
         let inbox = acknowledge::doubled_messages(context).await?;
         let text = format!("The doubled messages of {inbox} are no longer a warning.");
         return Output::new(&json!({ "inbox": inbox, "doubled": true }), text);
+    }
+
+    if options.policy {
+        let inbox = acknowledge::policy_change(context).await?;
+        let text = format!("The change of the policy of {inbox} is no longer a warning.");
+        return Output::new(&json!({ "inbox": inbox, "policy": true }), text);
     }
 
     if let Some(name) = &options.publication {

@@ -214,9 +214,9 @@ fn policy_section(shown: &InboxPolicy) -> String {
     for (name, value) in policy_rows(shown) {
         text += &format!("  {name:SETTING_WIDTH$}{value}\n");
     }
-    if shown.is_shortened {
-        text += "WARNING The retention is shorter now. Older days are removed after the removal \
-                 delay.\n  `inboxd status` names them, and the command that takes this back.\n";
+    if shown.is_loosened {
+        text += "WARNING This policy keeps less than before, so the removal delay starts again.\n  \
+                 `inboxd status` shows what will be lost and when, and how to take this back.\n";
     }
     if let Some(change) = &shown.pending_change {
         text += &format!(

@@ -1,5 +1,6 @@
-//! `inboxd acknowledge`: an operator accepts that messages are lost or doubled, or confirms that a
-//! publication's readers ignore the inbox. Health checks then stop reporting the problem.
+//! `inboxd acknowledge`: an operator accepts that messages are lost or doubled, or confirms a change
+//! of the policy, or that a publication's readers ignore the inbox. Health checks then stop
+//! reporting the problem.
 
 use crate::service::{
     change_policy,
@@ -92,6 +93,29 @@ pub(crate) async fn publication(
     ];
     session.execute_as(&parent.owner, statements).await?;
     Ok(parent.name)
+}
+
+/// Ends the warning that a change of the policy lets more data go, and returns the inbox's name.
+/// The removal delay still applies.
+pub(crate) async fn policy_change(context: &Context) -> Result<QualifiedName> {
+    let (mut session, inbox) = context.open_inbox().await?;
+    let name = inbox.name();
+    let has_warning = !inbox.safeguards_given_up().is_empty();
+    let Some(mut stored) = inbox.parent.stored_policy().filter(|_| has_warning) else {
+        let text = format!("{name} has no warning about a change of its policy");
+        return Err(Error::not_found(text));
+    };
+
+    if let Some(loosening) = &mut stored.loosening {
+        loosening.partitions = None;
+    }
+    let text = format!("acknowledge the change of the policy of {name}");
+    let statements = vec![
+        comments::replace_policy_sql(&inbox.parent, &stored),
+        context.event_sql(Some(name), text),
+    ];
+    session.execute_as(&inbox.parent.owner, statements).await?;
+    Ok(name.clone())
 }
 
 /// Ends the warning about doubled messages, or about a count of them that has failed. No row of the

@@ -6,7 +6,7 @@ use crate::service::{
     change_policy,
     error::{Error, Result},
     format,
-    inbox::{Inbox, InvalidSetting, PartitionBy, Policy, QualifiedName, Settings},
+    inbox::{Inbox, InvalidSetting, PartitionBy, Policy, QualifiedName, Safeguards, Settings},
     postgres::Session,
     run::Context,
 };
@@ -20,9 +20,9 @@ pub(crate) struct InboxPolicy {
     pub(crate) policy: Policy,
     /// What the command has changed. `None` if it has changed nothing.
     pub(crate) change: Option<String>,
-    /// Whether the command has shortened the retention.
+    /// Whether the command lets more data go.
     #[serde(skip)]
-    pub(crate) is_shortened: bool,
+    pub(crate) is_loosened: bool,
     /// What the configuration file and the variables will change, once a run or a start of the
     /// service applies them. `None` if they agree with the policy.
     pub(crate) pending_change: Option<String>,
@@ -36,7 +36,7 @@ impl InboxPolicy {
             inbox: inbox.name().clone(),
             partition_by: inbox.partition_by,
             pending_change: configured.apply_to(&policy).differences_from(&policy),
-            is_shortened: policy.retention < inbox.policy().retention,
+            is_loosened: !Safeguards::given_up(inbox.policy(), &policy).is_empty(),
             policy,
             change,
         }

@@ -8,6 +8,7 @@ use serde::Deserialize;
 use serde_json::{Map, Value};
 
 use super::{Cron, Variables, databases, input, tokens::Http};
+use crate::service::run::standbys::DEFAULT_MAX_POSTPONEMENT;
 
 const DEFAULT_OBSERVER_INTERVAL: Duration = Duration::from_secs(5);
 
@@ -46,6 +47,14 @@ pub(crate) struct UrlSection {
 #[serde(default, deny_unknown_fields, expecting = "a section with `cron = …`")]
 pub(crate) struct Schedule {
     pub(crate) cron: Cron,
+    #[serde(with = "crate::service::duration")]
+    max_postponement: Option<Duration>,
+}
+
+impl Schedule {
+    pub(crate) fn max_postponement(&self) -> Duration {
+        self.max_postponement.unwrap_or(DEFAULT_MAX_POSTPONEMENT)
+    }
 }
 
 #[derive(Default, Deserialize)]

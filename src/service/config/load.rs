@@ -17,6 +17,8 @@ use crate::service::inbox::{Scope, Settings};
 const OBSERVER_INTERVALS: RangeInclusive<Duration> =
     Duration::from_millis(100)..=Duration::from_secs(60);
 
+const LONGEST_POSTPONEMENT: Duration = Duration::from_hours(366 * 24);
+
 pub(crate) struct Config {
     /// The databases to work on, sorted by name.
     pub(crate) targets: Vec<Target>,
@@ -75,9 +77,12 @@ impl Config {
     }
 }
 
-/// Describes each invalid setting of the sections `[observer]` and `[webhook]`.
+/// Describes each invalid setting of the sections `[schedule]`, `[observer]` and `[webhook]`.
 fn errors_of_service_sections(file: &File) -> Vec<String> {
     let mut errors = Vec::new();
+    if file.schedule.max_postponement() > LONGEST_POSTPONEMENT {
+        errors.push("schedule.max_postponement: use 0s to 366d".into());
+    }
     if !OBSERVER_INTERVALS.contains(&file.observer.interval()) {
         errors.push("observer.interval: use 100ms to 60s".into());
     }

@@ -154,7 +154,7 @@ impl Checker {
             .is_none_or(|cache| cache.version != version);
         let metadata = self.load_metadata(version, scope).await?;
 
-        let observation = metadata.observe(&mut self.session, scope, server).await?;
+        let observation = metadata.observe(&mut self.session, context, server).await?;
         context.note_exposures(&observation);
         let refresh = if has_changed {
             Refresh::Everything

@@ -76,6 +76,17 @@ pub(crate) fn failed_start_problem(error: &Error) -> Problem {
         .remedy(remedy_for(error))
 }
 
+/// Reports that runs do their work, but cannot write their row in `inboxd.runs`.
+pub(crate) fn unrecorded_runs_problem(error: &Error) -> Problem {
+    Problem::warning(
+        ProblemKind::RunFailed,
+        "Maintenance runs cannot be recorded",
+    )
+    .detail("Expired partitions are still removed, but the history does not show it.")
+    .caused_by(error)
+    .remedy(remedy_for(error))
+}
+
 /// Returns the remedy for a failed connection, or a general one for any other error.
 fn remedy_for(error: &Error) -> &'static str {
     match error.kind {

@@ -196,7 +196,7 @@ impl<'a> DueSteps<'a> {
 
         let error = self.error_of_settings()?;
         let problem = problem
-            .detail("No day is removed until the configured settings are stored.")
+            .detail("The configured settings are not stored in the database.")
             .caused_by(error)
             .remedy("Correct the configuration file or the variables, or remove the cause.");
         Some(problem)
@@ -212,23 +212,22 @@ impl<'a> DueSteps<'a> {
             .find_map(StepRecord::error)
     }
 
-    /// Warns if removals have waited for a standby for [`standbys::WARN_AFTER`] or longer.
+    /// Warns if removals have waited for a standby for long.
     fn postponed_removals_problem(&self) -> Option<Problem> {
-        let waited = self.observation.removals_postponed_for(self.inbox);
-        let is_removal_due = self.steps.iter().any(|step| step.phase.removes());
-        if !is_removal_due || waited < standbys::WARN_AFTER {
+        let since = standbys::long_postponed_since(self.observation, self.inbox)?;
+        if !self.steps.iter().any(|step| step.phase.removes()) {
             return None;
         }
 
-        let since = self.observation.now - waited;
         let detail = format!(
             "Since {}, each run has found an old snapshot on a standby. Messages are not affected. \
              From {} on, inboxd removes regardless, which can cancel queries on the standby.",
             time(since),
-            time(since + standbys::GO_AHEAD_AFTER),
+            time(since + self.observation.max_postponement),
         );
         let remedy = "End the long query or dump on the standby, or the long transaction on the \
-                      primary. Or set schedule.cron to a time at which the standby is idle.";
+                      primary. Or set schedule.cron to a time at which the standby is idle. If it \
+                      is never idle, set schedule.max_postponement to 0s.";
         let summary = "removals are waiting for a standby";
         let problem = Problem::warning(ProblemKind::Removal, summary)
             .detail(detail)

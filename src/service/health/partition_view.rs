@@ -102,7 +102,7 @@ impl PartitionView {
             dead_rows: counted.map(|table| table.dead),
             vacuums: counted.map(|table| table.vacuums),
             bytes: measured.and_then(|table| table.bytes),
-            removal_at: removal_at(partition, inbox, observation.now),
+            removal_at: removal_at(partition, inbox.removal_rules(), observation.now),
             hold: reasons_for_hold(partition),
             // Supplies only the day, the table and the range.
             ..Self::missing(partition.into())

@@ -1,25 +1,29 @@
-//! The warnings about a retention that is unknown or was shortened.
+//! The warnings about a stored policy that may remove more than the operator expects, and about one
+//! that is unknown.
 
-use std::time::Duration;
+use std::iter::zip;
 
 use chrono::{DateTime, Utc};
 
 use super::{Problem, ProblemKind};
 use crate::service::{
     format,
-    inbox::{Day, Inbox, Policy},
+    inbox::{Day, Inbox, Partition, Policy, Safeguards},
     plan::removal_at,
     run::command::Command,
 };
 
-/// A day that is removed earlier than the former retention would have removed it.
-struct EarlyRemoval {
-    day: Day,
-    at: DateTime<Utc>,
+pub(super) fn problems(inbox: &Inbox, now: DateTime<Utc>, inboxd: &Command) -> Vec<Problem> {
+    let problems = [
+        unknown_retention_problem(inbox, inboxd),
+        stricter_configuration_problem(inbox, inboxd),
+        loosened_policy_problem(inbox, now, inboxd),
+    ];
+    problems.into_iter().flatten().collect()
 }
 
 /// Warns if no retention is stored. An unreadable policy is reported as a defect instead.
-pub(super) fn unknown_retention_problem(inbox: &Inbox, inboxd: &Command) -> Option<Problem> {
+fn unknown_retention_problem(inbox: &Inbox, inboxd: &Command) -> Option<Problem> {
     if inbox.policy().retention.is_some() || inbox.parent.has_unreadable_policy() {
         return None;
     }
@@ -34,75 +38,140 @@ pub(super) fn unknown_retention_problem(inbox: &Inbox, inboxd: &Command) -> Opti
     Some(problem)
 }
 
-/// Warns that the retention was shortened. The warning lasts for the removal delay, and after that
-/// while any partition that the old retention would have kept is still attached.
-pub(super) fn shortened_retention_problem(
-    inbox: &Inbox,
-    now: DateTime<Utc>,
-    inboxd: &Command,
-) -> Option<Problem> {
-    let policy = inbox.policy();
-    let change = inbox.stored.shortened?;
-    let removals = early_removals(inbox, change.from, change.at, now);
-
-    let detail = if let (Some(first), Some(last)) = (removals.first(), removals.last()) {
-        format!(
-            "The messages of {} to {} are removed from {} on.",
-            first.day,
-            last.day,
-            format::time(first.at)
-        )
-    } else if now < change.at + policy.removal_delay {
-        "No partition is affected yet.".to_owned()
-    } else {
+/// Warns if the configuration of this process keeps more than the stored policy does.
+fn stricter_configuration_problem(inbox: &Inbox, inboxd: &Command) -> Option<Problem> {
+    let more = inbox.configured.beyond(inbox.policy());
+    if more.is_empty() {
         return None;
-    };
-    let retention = policy.retention?;
-    let summary = format!(
-        "the retention was shortened from {} to {}, which costs {}",
-        format::duration(change.from),
-        format::duration(retention),
-        format::count(removals.len(), "day"),
-    );
-    let undo = inboxd
-        .with("policy")
-        .with_inbox(inbox.name())
-        .with("--retention")
-        .with(format::duration_argument(change.from));
+    }
 
-    let problem = Problem::warning(ProblemKind::ShortenedRetention, summary)
-        .detail(detail)
-        .remedy(format!(
-            "If that was a mistake, correct the setting and run {undo}. Otherwise this warning \
-             ends by itself."
-        ));
-    Some(problem)
-}
-
-/// Returns the attached days that expired through the change, and would otherwise still be kept.
-fn early_removals(
-    inbox: &Inbox,
-    former_retention: Duration,
-    changed_at: DateTime<Utc>,
-    now: DateTime<Utc>,
-) -> Vec<EarlyRemoval> {
-    let policy = inbox.policy();
-    let former_policy = Policy {
-        retention: Some(former_retention),
-        ..policy.clone()
-    };
-
-    let mut removals = Vec::new();
-    for partition in inbox.attached() {
-        let would_be_kept = former_policy.retains(partition, now);
-        let was_expired_at_change = !policy.retains(partition, changed_at);
-        if would_be_kept
-            && was_expired_at_change
-            && let Some(day) = partition.range.day()
-            && let Some(at) = removal_at(partition, inbox, now)
-        {
-            removals.push(EarlyRemoval { day, at });
+    let summary = "the stored policy keeps less than the configuration";
+    let mut problem = Problem::warning(ProblemKind::PolicyMismatch, summary);
+    let stored = Safeguards::of_policy(inbox.policy());
+    for ((name, configured), (_, stored)) in zip(arguments(&more), arguments(&stored)) {
+        if let Some(configured) = configured {
+            let stored = stored.as_deref().unwrap_or("not set");
+            problem = problem.detail(format!(
+                "The setting {name} is {stored} in the database, and {configured} in the \
+                 configuration."
+            ));
         }
     }
-    removals
+    let consequence = match more.keep_while {
+        Some(_) => "This process removes no partition until the two conditions are the same.",
+        None => "This process removes only what both of them allow.",
+    };
+    Some(problem.detail(consequence).remedy(format!(
+        "If the configuration is right, as after the restore of a backup, run {}. If the stored \
+         policy is right, change the configuration file or the environment variable, and restart \
+         inboxd.",
+        policy_command(inbox, &more, inboxd)
+    )))
+}
+
+/// Warns that a change of the policy lets more data go, until the first removal after that change.
+fn loosened_policy_problem(inbox: &Inbox, now: DateTime<Utc>, inboxd: &Command) -> Option<Problem> {
+    let former = inbox.safeguards_given_up();
+    if former.is_empty() {
+        return None;
+    }
+
+    let (changes, losses): (Vec<_>, Vec<_>) = describe_changes(&former, inbox.policy()).unzip();
+    let mut problem = Problem::warning(ProblemKind::ShortenedRetention, changes.join(", and "));
+    for line in losses.into_iter().chain(describe_first_removal(inbox, now)) {
+        problem = problem.detail(line);
+    }
+    Some(problem.remedy(format!(
+        "If that was a mistake, run {}, and correct any configuration that has the new value. \
+         Otherwise this warning ends with the first removal, or when you run {}.",
+        policy_command(inbox, &former, inboxd),
+        inboxd.with("acknowledge --policy").with_inbox(inbox.name())
+    )))
+}
+
+/// Describes each setting that has lost its `former` value: the change, and what it loses.
+fn describe_changes(
+    former: &Safeguards,
+    policy: &Policy,
+) -> impl Iterator<Item = (String, String)> {
+    let retention = former.retention.zip(policy.retention).map(|(old, new)| {
+        let [old_text, new_text, less] = [old, new, old - new].map(format::duration);
+        (
+            format!("the retention was shortened from {old_text} to {new_text}"),
+            format!(
+                "Messages are removed {less} earlier than before. A message that is redelivered \
+                 after its removal is processed again."
+            ),
+        )
+    });
+    let keep_while = former.keep_while.as_ref().map(|old| {
+        let verb = match policy.keep_while {
+            Some(_) => "changed",
+            None => "removed",
+        };
+        (
+            format!("keep_while was {verb}"),
+            format!("Expired rows that only the former condition ({old}) has kept are removed."),
+        )
+    });
+    let on_expiry = former.on_expiry.map(|_| {
+        (
+            "on_expiry was changed from keep to drop".to_owned(),
+            "Expired partitions are dropped, and no longer kept as ordinary tables.".to_owned(),
+        )
+    });
+    [retention, keep_while, on_expiry].into_iter().flatten()
+}
+
+/// Says which messages are removed first, and when. `None` if no removal is scheduled.
+fn describe_first_removal(inbox: &Inbox, now: DateTime<Utc>) -> Option<String> {
+    let rules = inbox.removal_rules();
+    let mut removals = Vec::new();
+    for partition in inbox.attached() {
+        // Assume that a partition which still takes rows will be closed when its range ends.
+        let closed = Partition {
+            retained_from: partition.retained_from.or(partition.range.to.instant()),
+            ..partition.clone()
+        };
+        if let Some(at) = removal_at(&closed, rules, now) {
+            removals.push((at, partition.range));
+        }
+    }
+    let first_at = removals.iter().map(|(at, _)| *at).min()?;
+    removals.retain(|(at, _)| *at == first_at);
+
+    let last_day = Day::containing(removals.last()?.1.to.instant()?).plus(-1);
+    let days = match removals.first()?.1.from.instant().map(Day::containing) {
+        Some(first_day) if first_day == last_day => format!("of {last_day}"),
+        Some(first_day) => format!("of {first_day} to {last_day}"),
+        // An adopted table has no first day.
+        None => format!("up to {last_day}, including all rows of the adopted table,"),
+    };
+    Some(format!(
+        "The messages {days} are the first to be removed, at {} or later.",
+        format::time(first_at)
+    ))
+}
+
+/// Returns the `inboxd policy` command that stores these values.
+fn policy_command(inbox: &Inbox, values: &Safeguards, inboxd: &Command) -> Command {
+    let mut command = inboxd.with("policy").with_inbox(inbox.name());
+    for (name, value) in arguments(values) {
+        if let Some(value) = value {
+            command = command.with(format!("--{} {value}", name.replace('_', "-")));
+        }
+    }
+    command
+}
+
+/// The name of each setting, and its value as it is written on a command line.
+fn arguments(values: &Safeguards) -> [(&'static str, Option<String>); 4] {
+    let duration = |value: Option<_>| value.map(format::duration_argument);
+    let condition = values.keep_while.as_deref().map(format::shell_word);
+    [
+        ("retention", duration(values.retention)),
+        ("removal_delay", duration(values.removal_delay)),
+        ("keep_while", condition),
+        ("on_expiry", values.on_expiry.map(|value| value.to_string())),
+    ]
 }

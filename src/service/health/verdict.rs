@@ -40,7 +40,8 @@ pub(super) struct Evidence {
 /// Warnings:
 /// 1. A future partition is missing, or the last partition has to take later days' messages.
 /// 2. The last run failed, or one of its steps failed and is still due.
-/// 3. The retention is unknown or was shortened, or is too long for the lock table.
+/// 3. The retention is unknown or too long for the lock table. Or the stored policy keeps less than
+///    the configuration, or less than it did before a recent change.
 /// 4. The clocks of database and host differ, or the database has no inbox.
 /// 5. The table has a defect, but each message is still processed once.
 /// 6. A subscriber cannot follow a publication, and nobody has acknowledged that.
@@ -95,12 +96,7 @@ fn problems_of_inbox(inbox: &Inbox, evidence: &Evidence, inboxd: &Command) -> Ve
         problems.push(remedies::unfinished_undo_problem(inbox, inboxd));
     }
     problems.extend(lock_table::shortage_problem(inbox, &observation.server));
-    problems.extend(retention::unknown_retention_problem(inbox, inboxd));
-    problems.extend(retention::shortened_retention_problem(
-        inbox,
-        observation.now,
-        inboxd,
-    ));
+    problems.extend(retention::problems(inbox, observation.now, inboxd));
     problems
 }
 

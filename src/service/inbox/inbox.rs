@@ -4,8 +4,9 @@ use chrono::{DateTime, Utc};
 
 use super::{
     Bound, Column, DAY_COLUMN, Day, Defect, Doubled, Filter, FilterProgress, GuardDefect,
-    GuardState, Identifier, Key, ObjectNames, Owner, Parent, Partition, PartitionBy, Policy,
-    QualifiedName, ReplicaIdentity, Settings, Stage, StoredPolicy, marker,
+    GuardState, Identifier, Key, Loosening, ObjectNames, Owner, Parent, Partition, PartitionBy,
+    Policy, QualifiedName, RemovalRules, ReplicaIdentity, Safeguards, Settings, Stage,
+    StoredPolicy, marker,
 };
 
 /// Everything that the planner and the health checks know about one inbox.
@@ -16,6 +17,8 @@ pub(crate) struct Inbox {
     pub(crate) key: Key,
     /// The stored policy with its bookkeeping brought up to date. The next run stores the result.
     pub(crate) stored: StoredPolicy,
+    /// What the configuration of this process keeps, whatever the stored policy says.
+    pub(crate) configured: Safeguards,
     /// The partitions, sorted by range. A default partition is not included.
     pub(crate) partitions: Vec<Partition>,
     /// Detached partitions of any inbox that lost inboxd's comment. Their names are still taken.
@@ -46,6 +49,7 @@ impl Inbox {
             partition_by,
             key,
             stored,
+            configured: Safeguards::default(),
             partitions: Vec::new(),
             abandoned_days: Vec::new(),
             guard: None,
@@ -92,6 +96,47 @@ impl Inbox {
 
     pub(crate) fn policy(&self) -> &Policy {
         &self.stored.policy
+    }
+
+    pub(crate) fn removal_rules(&self) -> RemovalRules {
+        RemovalRules::new(&self.stored, &self.configured)
+    }
+
+    /// Applies settings to the policy, in memory. If that lets more data go, it records the change,
+    /// which restarts the removal delay and causes a warning.
+    pub(crate) fn apply_settings(&mut self, settings: &Settings, now: DateTime<Utc>) {
+        let changed = settings.apply_to(self.policy());
+        let given_up = Safeguards::given_up(self.policy(), &changed);
+        if !given_up.is_empty() {
+            self.stored.loosening = Some(Loosening {
+                // While an earlier change is still a warning, compare with the values before it.
+                former: self.safeguards_given_up().or(given_up),
+                at: now,
+                partitions: Some(self.count_partitions_begun_by(now)),
+            });
+        }
+        self.stored.policy = changed;
+    }
+
+    /// The former values that kept more than the policy does now. There are none once a partition
+    /// has been removed since the change, or an operator has acknowledged it.
+    pub(crate) fn safeguards_given_up(&self) -> Safeguards {
+        match &self.stored.loosening {
+            Some(Loosening {
+                former,
+                at,
+                partitions: Some(partitions),
+            }) if self.count_partitions_begun_by(*at) >= *partitions => {
+                former.beyond(self.policy())
+            }
+            Some(_) | None => Safeguards::default(),
+        }
+    }
+
+    fn count_partitions_begun_by(&self, instant: DateTime<Utc>) -> usize {
+        self.attached()
+            .filter(|partition| partition.range.from <= Bound::At(instant))
+            .count()
     }
 
     /// The names of the inbox's existing objects, or else the names that they will get.
@@ -320,7 +365,58 @@ impl Inbox {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::service::example::*;
+    use crate::service::{example::*, inbox::OnExpiry};
+
+    fn retain_for(inbox: &mut Inbox, days: u32) {
+        let settings = Settings {
+            retention: Some(days * DAY),
+            ..Settings::default()
+        };
+        inbox.apply_settings(&settings, at(22, 12));
+    }
+
+    #[test]
+    fn a_shorter_retention_is_reported_until_it_is_corrected_or_has_removed_a_partition() {
+        let mut from_3_to_2 = Facts::guarded().inbox();
+        retain_for(&mut from_3_to_2, 2);
+        cases! {
+            given inbox = from_3_to_2.clone();
+            check inbox.safeguards_given_up().retention;
+
+            unchanged() => Some(3 * DAY);
+            retain_for(&mut inbox, 2) => Some(3 * DAY);
+            retain_for(&mut inbox, 1) => Some(3 * DAY);
+            retain_for(&mut inbox, 3) => None;
+            { retain_for(&mut inbox, 5); retain_for(&mut inbox, 4) } => Some(5 * DAY);
+            { inbox.partitions.pop(); } => Some(3 * DAY);
+            { inbox.partitions.remove(1); } => None;
+            { inbox.partitions.remove(0); retain_for(&mut inbox, 1) } => Some(2 * DAY);
+        }
+    }
+
+    #[test]
+    fn only_a_change_that_lets_more_data_go_restarts_the_removal_delay() {
+        let restarts_delay = |settings: &Settings| {
+            let mut inbox = Facts::guarded().inbox();
+            inbox.stored.policy.keep_while = Some("open".into());
+            inbox.stored.policy.on_expiry = OnExpiry::Keep;
+            inbox.apply_settings(settings, at(22, 12));
+            inbox.removal_rules().restarted_at.is_some()
+        };
+        cases! {
+            given settings = Settings::default();
+            check restarts_delay(&settings);
+
+            settings.ahead = Some(1) => false;
+            settings.retention = Some(4 * DAY) => false;
+            settings.removal_delay = Some(HOUR) => false;
+            settings.keep_while = Some("open".into()) => false;
+            settings.retention = Some(2 * DAY) => true;
+            settings.keep_while = Some("open or failed".into()) => true;
+            settings.keep_while = Some(String::new()) => true;
+            settings.on_expiry = Some(OnExpiry::Drop) => true;
+        }
+    }
 
     #[test]
     fn a_day_is_lost_if_it_had_messages_that_have_not_expired() {

@@ -15,6 +15,7 @@ mod object_names;
 mod partition;
 mod policy;
 mod range;
+mod safeguards;
 mod settings;
 mod stored_policy;
 mod wraparound;
@@ -36,8 +37,9 @@ pub(crate) use self::{
     partition::{DetachedBy, Expiry, Partition, PartitionRow, Stage},
     policy::{InvalidSetting, OnExpiry, PartitionBy, Policy},
     range::{Bound, Range, first_uuid},
+    safeguards::{RemovalRules, Safeguards},
     settings::{Scope, Settings},
-    stored_policy::StoredPolicy,
+    stored_policy::{Loosening, StoredPolicy},
     wraparound::{Advice, DAYS_FROZEN_EARLY, Wraparound},
 };
 pub(crate) use crate::name::{Identifier, QualifiedName};

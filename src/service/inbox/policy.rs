@@ -107,14 +107,11 @@ impl Policy {
         }
     }
 
-    /// When a partition expires. `None` if it can still get rows, or if the retention is unknown.
-    pub(crate) fn expires_at(&self, partition: &Partition) -> Option<DateTime<Utc>> {
-        Some(partition.retained_from? + self.retention?)
-    }
-
-    /// Whether the partition has not expired yet.
+    /// Whether the partition has not expired yet. It never expires while it can still get rows, or
+    /// if the retention is unknown.
     pub(crate) fn retains(&self, partition: &Partition, now: DateTime<Utc>) -> bool {
-        self.expires_at(partition).is_none_or(|end| now < end)
+        let start_and_length = partition.retained_from.zip(self.retention);
+        start_and_length.is_none_or(|(start, length)| now < start + length)
     }
 
     /// Describes a change, such as `retention changes from "30days" to "7days"`. `None` if the two

@@ -2,16 +2,13 @@
 //!
 //! They are the last line of the comment on the column by which the table is partitioned.
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    time::Duration,
-};
+use std::collections::{BTreeMap, BTreeSet};
 
 use chrono::{DateTime, Utc};
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
-use super::{Bound, Identifier, Policy, QualifiedName, Settings, marker};
+use super::{Bound, Identifier, Policy, QualifiedName, Safeguards, marker};
 
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize, Serialize)]
 #[serde(deny_unknown_fields)]
@@ -33,18 +30,25 @@ pub(crate) struct StoredPolicy {
     /// The publications that an operator has confirmed as safe, so inboxd does not warn about them.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub(crate) acknowledged_publications: BTreeSet<Identifier>,
-    pub(crate) shortened: Option<Shortened>,
+    /// The stored name is that of version 0.5.
+    #[serde(rename = "shortened")]
+    pub(crate) loosening: Option<Loosening>,
     /// In a UUIDv7 inbox, the end of the newest removed partition. No earlier partition is created
     /// again, because it would be empty and accept duplicates.
     pub(crate) removed_until: Bound,
 }
 
-/// When the retention was last shortened, and its value before that.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize, Serialize)]
-pub(crate) struct Shortened {
-    #[serde(with = "crate::service::duration")]
-    pub(crate) from: Duration,
+/// The last change of the policy that has let more data go.
+#[derive(Debug, Clone, PartialEq, Eq, Deserialize, Serialize)]
+pub(crate) struct Loosening {
+    /// The values that the change has given up.
+    #[serde(flatten)]
+    pub(crate) former: Safeguards,
     pub(crate) at: DateTime<Utc>,
+    /// How many partitions had begun at that time. If fewer of them are attached now, the first
+    /// removal has happened. `None` once an operator has acknowledged the change.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) partitions: Option<usize>,
 }
 
 impl StoredPolicy {
@@ -58,38 +62,14 @@ impl StoredPolicy {
             other_keys: 0,
             logins: BTreeMap::new(),
             acknowledged_publications: BTreeSet::new(),
-            shortened: None,
+            loosening: None,
             removed_until: Bound::Min,
         }
     }
 
     /// Whether the stored values are in range. Somebody may have edited the comment by hand.
     pub(crate) fn is_valid(&self) -> bool {
-        // The retention before it was shortened must be in range too.
-        let former = Policy {
-            retention: self.shortened.map(|shortened| shortened.from),
-            ..Policy::default()
-        };
-        self.version <= marker::VERSION
-            && self.policy.out_of_range().is_empty()
-            && former.out_of_range().is_empty()
-    }
-
-    /// Applies settings to the policy. A shorter retention is recorded, so health checks can warn.
-    pub(crate) fn change(&mut self, settings: &Settings, now: DateTime<Utc>) {
-        let changed = settings.apply_to(&self.policy);
-        if let (Some(old), Some(new)) = (self.policy.retention, changed.retention)
-            && old != new
-        {
-            // If the retention was already shortened within `removal_delay`, compare with its
-            // original value. Correcting a mistake then clears the warning.
-            let recent = self
-                .shortened
-                .filter(|last| now < last.at + self.policy.removal_delay);
-            let from = recent.map_or(old, |last| last.from);
-            self.shortened = (new < from).then_some(Shortened { from, at: now });
-        }
-        self.policy = changed;
+        self.version <= marker::VERSION && self.policy.out_of_range().is_empty()
     }
 
     /// Builds the column comment: the user's lines of the `existing` comment, then the policy.
@@ -106,34 +86,12 @@ mod tests {
     use super::*;
     use crate::service::example::*;
 
-    fn retain_for(stored: &mut StoredPolicy, days: u32, now: DateTime<Utc>) {
-        let settings = Settings {
-            retention: Some(days * DAY),
-            ..Settings::default()
-        };
-        stored.change(&settings, now);
-    }
-
-    fn shortened(days: u32, at: DateTime<Utc>) -> Option<Shortened> {
-        let from = days * DAY;
-        Some(Shortened { from, at })
-    }
-
     #[test]
-    fn a_shorter_retention_is_recorded_until_it_is_corrected() {
-        let mut from_3_to_2 = stored_policy();
-        retain_for(&mut from_3_to_2, 2, at(22, 0));
-        cases! {
-            given stored = from_3_to_2.clone();
-            check stored.shortened;
-
-            unchanged() => shortened(3, at(22, 0));
-            retain_for(&mut stored, 2, at(22, 1)) => shortened(3, at(22, 0));
-            retain_for(&mut stored, 1, at(22, 1)) => shortened(3, at(22, 1));
-            retain_for(&mut stored, 1, at(23, 0)) => shortened(2, at(23, 0));
-            retain_for(&mut stored, 3, at(22, 1)) => None;
-            retain_for(&mut stored, 4, at(22, 1)) => None;
-        }
+    fn a_shortened_retention_of_version_0_5_is_stored_again_as_it_was() {
+        let old = r#"{"from":"3days","at":"2027-03-01T12:00:00Z"}"#;
+        let loosening: Loosening = serde_json::from_str(old).unwrap();
+        assert_eq!(loosening.former.retention, Some(3 * DAY));
+        assert_eq!(serde_json::to_string(&loosening).unwrap(), old);
     }
 
     #[test]
@@ -145,7 +103,6 @@ mod tests {
             unchanged() => true;
             stored.version += 1 => false;
             stored.policy.ahead = 0 => false;
-            stored.shortened = shortened(9999, at(22, 0)) => false;
         }
     }
 

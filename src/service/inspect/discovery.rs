@@ -9,7 +9,7 @@ use uuid::Uuid;
 use super::{check_layout, consumer_access, defects, partitions};
 use crate::service::inbox::{
     Defect, Doubled, Inbox, Parent, PartitionRow, Policy, Publication, QualifiedName, Relation,
-    Stage, StoredPolicy,
+    Safeguards, Stage, StoredPolicy,
 };
 
 /// The catalog facts about all tables that are inboxes, or are expected to be.
@@ -233,6 +233,7 @@ fn assemble_inbox(
     let mut inbox = Inbox {
         partitions: partitions::list(&table, detached, rows),
         abandoned_days,
+        configured: Safeguards::default(),
         doubled: Doubled::default(),
         guard: table.guard_state(),
         defects: defects::find(&table, &key, &stored),

@@ -7,7 +7,7 @@ use chrono::{DateTime, Utc};
 use super::{Action, Conditions, Phase, Step};
 use crate::service::{
     format,
-    inbox::{Bound, Expiry, Inbox, OnExpiry, Partition, PartitionBy, Policy, Stage},
+    inbox::{Bound, Expiry, Inbox, OnExpiry, Partition, PartitionBy, RemovalRules, Stage},
 };
 
 /// Plans the removal of expired partitions, including removals that an earlier run left unfinished.
@@ -25,12 +25,12 @@ pub(super) fn remove(inbox: &Inbox, conditions: Conditions) -> Vec<Step> {
         }
     }
 
-    let reason = reason_to_remove(inbox.policy());
+    let reason = reason_to_remove(inbox);
     for partition in removable(inbox, conditions) {
         if partition.stage == Stage::Attached {
             steps.push(step(Action::Detach(partition.into()), &reason));
         }
-        let action = match inbox.policy().on_expiry {
+        let action = match inbox.removal_rules().on_expiry {
             OnExpiry::Drop => Action::Drop(partition.into()),
             OnExpiry::Keep => Action::Keep(partition.into()),
         };
@@ -39,11 +39,11 @@ pub(super) fn remove(inbox: &Inbox, conditions: Conditions) -> Vec<Step> {
     steps
 }
 
-fn reason_to_remove(policy: &Policy) -> String {
+fn reason_to_remove(inbox: &Inbox) -> String {
     // Without a retention nothing is removed, so the default is never shown.
-    let retention = format::duration(policy.retention.unwrap_or_default());
+    let retention = format::duration(inbox.removal_rules().retention.unwrap_or_default());
     let mut reason = format!("expired; messages are remembered for {retention}");
-    if policy.keep_while.is_some() {
+    if inbox.policy().keep_while.is_some() {
         reason.push_str(", or longer if a row matches keep_while");
     }
     reason
@@ -73,28 +73,37 @@ pub(crate) fn removed_until(inbox: &Inbox, conditions: Conditions) -> Bound {
 }
 
 fn is_removal_due(partition: &Partition, inbox: &Inbox, now: DateTime<Utc>) -> bool {
-    removal_at(partition, inbox, now).is_some_and(|at| at <= now)
+    removal_at(partition, inbox.removal_rules(), now).is_some_and(|at| at <= now)
 }
 
 /// How long a partition has been expired as of this run. `None` if it is unexpired or on hold.
 ///
 /// The gap between two runs counts for at most half of `removal_delay`. So at least three runs must
 /// find a partition expired, and one wrong clock or restored backup cannot drop it.
-pub(crate) fn expiry(partition: &Partition, policy: &Policy, now: DateTime<Utc>) -> Option<Expiry> {
-    if policy.retains(partition, now) || partition.is_held() {
+/// The time before a change of the policy that lets more data go does not count.
+pub(crate) fn expiry(
+    partition: &Partition,
+    rules: RemovalRules,
+    now: DateTime<Utc>,
+) -> Option<Expiry> {
+    if now < rules.expires_at(partition)? || partition.is_held() {
         return None;
     }
 
-    let lasted = match partition.expiry {
+    let mut lasted = match partition.expiry {
         Some(before) => {
             // If the clock has gone back, the gap is negative and counts as zero.
             let gap = (now - before.last_seen).to_std().unwrap_or_default();
-            let longest_gap = policy.removal_delay / 2;
+            let longest_gap = rules.delay / 2;
             let counted = gap.min(longest_gap);
             before.lasted.saturating_add(counted)
         }
         None => Duration::ZERO,
     };
+    if let Some(restart) = rules.restarted_at {
+        // With `abs`, a restart that a wrong clock has dated years ahead does not stop removals.
+        lasted = lasted.min((now - restart).abs().to_std().unwrap_or_default());
+    }
     Some(Expiry {
         lasted,
         last_seen: now,
@@ -104,18 +113,17 @@ pub(crate) fn expiry(partition: &Partition, policy: &Policy, now: DateTime<Utc>)
 /// The earliest time at which a run may remove a partition. `None` if no removal is scheduled.
 pub(crate) fn removal_at(
     partition: &Partition,
-    inbox: &Inbox,
+    rules: RemovalRules,
     now: DateTime<Utc>,
 ) -> Option<DateTime<Utc>> {
     if partition.marker.is_none() || partition.is_held() {
         return None;
     }
-    let policy = inbox.policy();
-    let by_the_calendar = policy.expires_at(partition)? + policy.removal_delay;
+    let by_the_calendar = rules.expires_at(partition)? + rules.delay;
 
     // Only the time in which runs have found the partition expired counts towards the delay.
-    let lasted = expiry(partition, policy, now).map_or(Duration::ZERO, |expiry| expiry.lasted);
-    let by_the_runs = now + policy.removal_delay.saturating_sub(lasted);
+    let lasted = expiry(partition, rules, now).map_or(Duration::ZERO, |expiry| expiry.lasted);
+    let by_the_runs = now + rules.delay.saturating_sub(lasted);
 
     Some(by_the_calendar.max(by_the_runs))
 }
@@ -149,11 +157,23 @@ pub(super) fn reason_to_attach(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::service::example::*;
+    use crate::service::{
+        example::*,
+        inbox::{Loosening, Safeguards},
+    };
 
     /// Stores the expiry of day 18, as an earlier run would have.
     fn record(facts: &mut Facts, lasted: Duration, last_seen: DateTime<Utc>) {
         facts.row(18).expiry = Some(Expiry { lasted, last_seen });
+    }
+
+    fn loosen(facts: &mut Facts, at: DateTime<Utc>) {
+        let loosening = Loosening {
+            former: Safeguards::default(),
+            at,
+            partitions: None,
+        };
+        facts.change_policy(|stored| stored.loosening = Some(loosening));
     }
 
     /// An inbox whose day 18 is due for removal.
@@ -168,7 +188,11 @@ mod tests {
     fn the_delay_counts_only_the_time_in_which_runs_found_the_day_expired() {
         let removal_of_18 = |facts: &Facts| {
             let inbox = facts.inbox();
-            removal_at(&inbox.partitions[0], &inbox, facts.conditions.now)
+            removal_at(
+                &inbox.partitions[0],
+                inbox.removal_rules(),
+                facts.conditions.now,
+            )
         };
         cases! {
             given facts = Facts::guarded();
@@ -181,6 +205,8 @@ mod tests {
             record(&mut facts, 99 * HOUR, at(22, 10)) => Some(at(23, 0));
             { record(&mut facts, HOUR, at(22, 1)); facts.conditions.now = at(28, 0) }
                 => Some(at(28, 11));
+            { record(&mut facts, 99 * HOUR, at(22, 10)); loosen(&mut facts, at(22, 9)) }
+                => Some(at(23, 9));
             facts.hold(18) => None;
             facts.day(18).comment = None => None;
             facts.function("guard").comment = None => None;
@@ -192,7 +218,7 @@ mod tests {
         let facts = due(Facts::guarded()).with(|facts| facts.hold(18));
         let inbox = facts.inbox();
         assert_eq!(
-            expiry(&inbox.partitions[0], inbox.policy(), at(23, 0)),
+            expiry(&inbox.partitions[0], inbox.removal_rules(), at(23, 0)),
             None
         );
     }
@@ -213,12 +239,12 @@ mod tests {
     #[test]
     fn the_reason_names_the_retention_and_keep_while() {
         cases! {
-            given policy = Policy::default();
-            check reason_to_remove(&policy);
+            given inbox = Facts::guarded().inbox();
+            check reason_to_remove(&inbox);
 
-            unchanged() => "expired; messages are remembered for 7 days";
-            policy.keep_while = Some("open".into())
-                => "expired; messages are remembered for 7 days, or longer if a row matches \
+            unchanged() => "expired; messages are remembered for 3 days";
+            inbox.stored.policy.keep_while = Some("open".into())
+                => "expired; messages are remembered for 3 days, or longer if a row matches \
                     keep_while";
         }
     }

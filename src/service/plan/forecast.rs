@@ -34,8 +34,9 @@ pub(super) fn simulate_run(inbox: &mut Inbox, conditions: Conditions) -> Vec<Ste
     let steps = plan(inbox, conditions);
 
     // As in a real run, the expiry is recorded for the next run to count on from.
+    let rules = inbox.removal_rules();
     for partition in &mut inbox.partitions {
-        partition.expiry = expiry(partition, &inbox.stored.policy, conditions.now);
+        partition.expiry = expiry(partition, rules, conditions.now);
     }
     for step in &steps {
         simulate_action(&step.action, inbox, conditions.now);

@@ -3,7 +3,7 @@
 use super::{
     Action, Conditions, Phase, Step, analyze, count, create, expire, freeze, guard, repair,
 };
-use crate::service::inbox::{Inbox, Stage};
+use crate::service::inbox::{GuardState, Inbox, Stage};
 
 /// Decides what a run does with one inbox, by these rules.
 ///
@@ -21,13 +21,14 @@ use crate::service::inbox::{Inbox, Stage};
 /// 7. A partition is removed if it has inboxd's comment and no hold, every run during
 ///    `removal_delay` found it expired, and the clocks of host and database agree. Its retention
 ///    counts from when it was closed to inserts, or from the end of its range if that is later.
+///    Where the configuration keeps more than the stored policy, the configuration applies.
 /// 8. A minute after midnight, past days are closed to inserts and their keys added to the filter.
 ///    One step adds one segment, and is due until the filter covers all closed days. The filter
 ///    that it replaces is removed. `run/standbys.rs` can postpone all removals.
 /// 9. Yesterday and tomorrow are frozen, if the server would vacuum them against wraparound.
 ///    Today is analysed once it has outgrown statistics that say it is almost empty.
 /// 10. While an undo has pinned the inbox to one day, rules 4 and 6 to 9 do not apply.
-/// 11. After an exposure, the doubled messages are counted as soon as the filter is complete again.
+/// 11. After an exposure, the doubled messages are counted once no further one can be doubled.
 pub(crate) fn plan(inbox: &Inbox, conditions: Conditions) -> Vec<Step> {
     if conditions.is_paused {
         return plan_during_pause(inbox, conditions);
@@ -90,7 +91,11 @@ fn plan_during_pause(inbox: &Inbox, conditions: Conditions) -> Vec<Step> {
         steps.extend(guard::close(inbox, conditions.now));
         steps.extend(guard::remove_old_filters(inbox));
     }
-    steps.extend(count::count_doubled(inbox, conditions.now));
+    // Without a complete filter, the count has to store in a comment whom it waits for.
+    let may_count = |state: &GuardState| state.has_complete_filter() || state.is_filter_requested;
+    if inbox.guard.as_ref().is_some_and(may_count) {
+        steps.extend(count::count_doubled(inbox, conditions.now));
+    }
     steps
 }
 

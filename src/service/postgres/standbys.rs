@@ -4,12 +4,15 @@
 //! it has passed a new transaction id, no query from before that id is left. This needs no
 //! privileges. A standby without feedback reports nothing, and counts as idle.
 
-use std::time::Duration;
+use std::{
+    collections::BTreeMap,
+    sync::{Arc, Mutex, PoisonError},
+    time::Duration,
+};
 
 use tokio::time::{Instant, sleep};
-use tokio_util::sync::CancellationToken;
 
-use super::{Role, Session, sql};
+use super::{Database, Role, Session, sql};
 use crate::service::error::Result;
 
 /// An idle standby reports every 10 seconds by default, so both rounds together take up to 20.
@@ -21,17 +24,53 @@ const ROUNDS: usize = 2;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
-/// Waits until no standby has an old snapshot. Returns `false` if that takes too long, or if `stop`
-/// is cancelled first.
-pub(crate) async fn wait_until_idle(
-    session: &mut Session,
-    stop: &CancellationToken,
-) -> Result<bool> {
+/// The result of the last wait on a server. A run holds this lock for as long as it waits.
+type LastReport = Arc<tokio::sync::Mutex<Option<Report>>>;
+
+static SERVERS: Mutex<BTreeMap<String, LastReport>> = Mutex::new(BTreeMap::new());
+
+/// The result of a wait for the standbys.
+#[derive(Clone, Copy)]
+pub(crate) struct Report {
+    pub(crate) are_idle: bool,
+    /// When the wait ended.
+    pub(crate) at: Instant,
+}
+
+/// Waits until no standby has an old snapshot, but at most for [`MAX_WAIT`].
+///
+/// All runs on a server share one wait, and so one connection, which needs no turn. A run that
+/// arrives during a wait gets the result of that wait.
+pub(crate) async fn wait_until_idle(database: &Database) -> Result<Report> {
+    let asked_at = Instant::now();
+    let last_report = last_report_of(database.server().unwrap_or_default());
+    let mut last_report = database.heartbeat.keep_up_during(last_report.lock()).await;
+    if let Some(report) = *last_report
+        && report.at >= asked_at
+    {
+        return Ok(report);
+    }
+
+    let mut session = database.connect_without_turn().await?;
+    let report = Report {
+        are_idle: poll_until_idle(&mut session).await?,
+        at: Instant::now(),
+    };
+    *last_report = Some(report);
+    Ok(report)
+}
+
+fn last_report_of(server: String) -> LastReport {
+    let mut servers = SERVERS.lock().unwrap_or_else(PoisonError::into_inner);
+    Arc::clone(servers.entry(server).or_default())
+}
+
+async fn poll_until_idle(session: &mut Session) -> Result<bool> {
     let deadline = Instant::now() + MAX_WAIT;
     for _ in 0..ROUNDS {
         let id = new_transaction_id(session).await?;
         while !have_standbys_passed(session, &id).await? {
-            if Instant::now() >= deadline || stop.is_cancelled() {
+            if Instant::now() >= deadline {
                 return Ok(false);
             }
             sleep(POLL_INTERVAL).await;

@@ -1,8 +1,8 @@
 //! Stores the settings of the configuration file and the variables, before an inbox is maintained.
 //!
 //! A process does so once for each inbox, so that two processes with different settings do not keep
-//! overwriting each other's policy. Until it has succeeded, it removes nothing from that inbox: the
-//! stored retention may be shorter than the one that the operator has configured.
+//! overwriting each other's policy. The stored policy can therefore come to differ from the
+//! configuration. `inbox/safeguards.rs` makes sure that this removes nothing which either keeps.
 
 use super::Context;
 use crate::service::{

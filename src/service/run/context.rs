@@ -3,17 +3,18 @@
 use std::{
     collections::{HashMap, HashSet},
     sync::{Arc, Mutex, MutexGuard, PoisonError},
+    time::Duration,
 };
 
 use chrono::{DateTime, Utc};
 use tokio_util::sync::CancellationToken;
 use uuid::Uuid;
 
-use super::{Metadata, Observation};
+use super::{Metadata, Observation, standbys};
 use crate::service::{
     error::Result,
     inbox::{Inbox, QualifiedName, Scope},
-    postgres::{Audit, Database, Event, EventKind, Session, Sql, catalog},
+    postgres::{Audit, Database, Event, EventKind, Session, Sql, catalog, store},
 };
 
 /// A database that this process maintains. Clones share the same in-memory state.
@@ -22,6 +23,8 @@ pub(crate) struct Context {
     pub(crate) database: Database,
     pub(crate) scope: Scope,
     pub(crate) audit: Audit,
+    /// The longest time for which removals are postponed because a standby is busy.
+    pub(crate) max_postponement: Duration,
     /// Cancelled on shutdown. A run then starts no further step.
     pub(crate) stop: CancellationToken,
     memory: Arc<Mutex<Memory>>,
@@ -46,6 +49,7 @@ impl Context {
             database,
             scope,
             audit: Audit::default(),
+            max_postponement: standbys::DEFAULT_MAX_POSTPONEMENT,
             stop,
             memory: Arc::default(),
         }
@@ -62,7 +66,7 @@ impl Context {
     pub(crate) async fn observe(&self, session: &mut Session) -> Result<Observation> {
         let server = catalog::server_state(session).await?;
         let metadata = Metadata::read(session, &self.scope).await?;
-        let observation = metadata.observe(session, &self.scope, server).await?;
+        let observation = metadata.observe(session, self, server).await?;
         self.note_exposures(&observation);
         Ok(observation)
     }
@@ -90,9 +94,8 @@ impl Context {
 
     /// The statement that records a command in the history, with its author and reason.
     pub(crate) fn event_sql(&self, inbox: Option<&QualifiedName>, description: String) -> Sql {
-        Event::new(EventKind::Command, inbox, description)
-            .by(&self.audit)
-            .insert_sql()
+        let event = Event::new(EventKind::Command, inbox, description).by(&self.audit);
+        store::unless_disk_is_full_sql(event.insert_sql())
     }
 
     /// Locks the memory. A poisoned lock is still usable, because each entry is valid on its own.

@@ -1,18 +1,20 @@
 //! Reads everything that planning and health checks need. It changes nothing in the database.
 
-use std::collections::HashMap;
+use std::{collections::HashMap, time::Duration};
 
 use chrono::{DateTime, TimeDelta, Utc};
 use uuid::Uuid;
 
+use super::Context;
 use crate::service::{
     error::{Error, Result},
-    inbox::{Advice, Inbox, Parent, Scope, Wraparound},
+    inbox::{Advice, Inbox, Parent, Safeguards, Scope, Wraparound},
     inspect::{Candidates, Discovered, Remembered, UnusableTable, discover},
     plan::{self, Conditions},
     postgres::{
         Pause, Session, Store,
         catalog::{self, ServerState},
+        store::inboxes::Postponement,
     },
 };
 
@@ -29,7 +31,9 @@ pub(crate) struct Observation {
     pub(crate) wraparound: Option<Wraparound>,
     pub(crate) pause: Option<Pause>,
     /// Since when removals have been waiting for a standby, by the id of their inbox.
-    pub(crate) postponed_since: HashMap<Uuid, DateTime<Utc>>,
+    pub(crate) postponements: HashMap<Uuid, Postponement>,
+    /// The longest time for which this process postpones removals.
+    pub(crate) max_postponement: Duration,
     pub(crate) inboxes: Vec<Inbox>,
     pub(crate) unusable_tables: Vec<UnusableTable>,
 }
@@ -40,7 +44,7 @@ pub(crate) struct Observation {
 pub(crate) struct Metadata {
     candidates: Candidates,
     remembered: Remembered,
-    postponed_since: HashMap<Uuid, DateTime<Utc>>,
+    postponements: HashMap<Uuid, Postponement>,
     wraparound: Option<Wraparound>,
 }
 
@@ -57,7 +61,7 @@ impl Metadata {
             partitions,
             doubled,
         };
-        let postponed_since = store.postponements().await?;
+        let postponements = store.postponements().await?;
         let wraparound = store.wraparound().await?;
 
         let mut names = scope.named_tables();
@@ -73,7 +77,7 @@ impl Metadata {
         Ok(Self {
             candidates,
             remembered,
-            postponed_since,
+            postponements,
             wraparound,
         })
     }
@@ -83,9 +87,10 @@ impl Metadata {
     pub(crate) async fn observe(
         self,
         session: &mut Session,
-        scope: &Scope,
+        context: &Context,
         server: ServerState,
     ) -> Result<Observation> {
+        let scope = &context.scope;
         let now = server.now;
         let Discovered {
             mut inboxes,
@@ -93,13 +98,17 @@ impl Metadata {
         } = discover(self.candidates, self.remembered, &scope.named_tables(), now);
         inboxes.retain(|inbox| scope.includes(inbox.name()));
         unusable_tables.retain(|table| scope.includes(&table.name));
+        for inbox in &mut inboxes {
+            inbox.configured = Safeguards::of_settings(&scope.settings_for(inbox.name()));
+        }
 
         let pause = Store::open(session).await?.pause().await?;
         let mut observation = Observation {
             now,
             server,
             wraparound: self.wraparound,
-            postponed_since: self.postponed_since,
+            postponements: self.postponements,
+            max_postponement: context.max_postponement,
             pause,
             inboxes,
             unusable_tables,
@@ -125,12 +134,9 @@ impl Observation {
         (difference > CLOCK_TOLERANCE).then_some(difference)
     }
 
-    /// How long the removals of an inbox have been waiting for a standby.
-    pub(crate) fn removals_postponed_for(&self, inbox: &Inbox) -> TimeDelta {
-        match self.postponed_since.get(&inbox.stored.id) {
-            Some(since) => self.now - since,
-            None => TimeDelta::zero(),
-        }
+    /// Whether removals have to wait until the standbys of this server are idle.
+    pub(crate) fn waits_for_standbys(&self) -> bool {
+        self.server.has_standby && !self.max_postponement.is_zero()
     }
 
     pub(crate) fn conditions(&self) -> Conditions {

@@ -2,9 +2,15 @@
 //! steps, and repeating a successful run changes nothing.
 //!
 //! A run begins in a short turn on its server. If it needs a long turn and none is free, it does
-//! its other steps, disconnects, and goes on once it has one.
+//! its other steps, disconnects, and goes on once it has one. It also disconnects while it waits
+//! for the standbys.
+//!
+//! A run goes on if it cannot keep its records, because a removal may be what frees the disk.
 
-use std::time::{Duration, Instant};
+use std::{
+    collections::HashSet,
+    time::{Duration, Instant},
+};
 
 use chrono::{DateTime, Utc};
 use tokio::time::timeout;
@@ -12,7 +18,7 @@ use tokio::time::timeout;
 use super::{
     Context, Observation, apply_settings, backoff, control_schema,
     record::{self, DoneStep},
-    standbys,
+    standbys::{self, Decision, Standbys},
 };
 use crate::service::{
     error::{Error, ErrorKind, Result},
@@ -59,9 +65,10 @@ impl StartedBy {
     }
 }
 
-/// A maintenance run that has its row in `inboxd.runs`. [`Run::finish`] does the work.
+/// A maintenance run that has begun. [`Run::finish`] does the work.
 pub(crate) struct Run {
-    pub(crate) id: i64,
+    /// The id of its row in `inboxd.runs`, or why that row could not be inserted yet.
+    pub(crate) id: Result<i64>,
     context: Context,
     session: Session,
     started_by: StartedBy,
@@ -72,6 +79,13 @@ pub(crate) struct Run {
     steps_of_last_run: Vec<StepRecord>,
     /// Whether some work was put off in this turn, because no long turn was free.
     needs_long_turn: bool,
+    /// Whether some removals were put off in this turn, until the run has waited for the standbys.
+    needs_standbys: bool,
+    standbys: Standbys,
+    /// The events that could not be written yet. The end of the run tries again.
+    unwritten_events: Vec<Event>,
+    /// Why the last observation could not be stored.
+    store_error: Option<Error>,
     show_progress: fn(&str),
 }
 
@@ -103,7 +117,12 @@ impl Run {
         started_by: StartedBy,
     ) -> Result<Self> {
         control_schema::restore(&mut session, &context.stop).await?;
-        let id = Store::open(&mut session).await?.begin_run().await?;
+        let id = match Store::open(&mut session).await?.begin_run().await {
+            Err(error) if error.kind == ErrorKind::Unreachable || session.backend.is_read_only => {
+                return Err(error);
+            }
+            id => id,
+        };
         Ok(Self {
             id,
             context: context.clone(),
@@ -113,6 +132,10 @@ impl Run {
             done: Vec::new(),
             steps_of_last_run: Vec::new(),
             needs_long_turn: false,
+            needs_standbys: false,
+            standbys: Standbys::default(),
+            unwritten_events: Vec::new(),
+            store_error: None,
             show_progress: log_progress,
         })
     }
@@ -121,8 +144,9 @@ impl Run {
     pub(crate) async fn finish(mut self) -> Result<RunRecord> {
         match self.work_in_turns().await {
             Ok(()) => {
-                let no_error = None;
-                self.record_end(no_error).await
+                let error = self.store_error.take();
+                let recorded = self.record_end(error).await;
+                recorded.map_err(|error| error.context(record::failure_to_record(&self.done)))
             }
             Err(error) => {
                 if let Err(record_error) = self.record_failure(&error).await {
@@ -138,39 +162,59 @@ impl Run {
     async fn record_failure(&mut self, error: &Error) -> Result<RunRecord> {
         self.session.close();
         self.session = self.context.database.connect().await?;
-        self.record_end(Some(error)).await
+        self.record_end(Some(error.clone())).await
     }
 
-    async fn record_end(&mut self, error: Option<&Error>) -> Result<RunRecord> {
-        if let Some(event) = record::run_event(self.id, &self.done) {
-            self.record_event(event).await?;
-        }
+    /// Writes the run's row and its remaining events. If the events cannot be written, that becomes
+    /// the run's error, unless it has one already.
+    async fn record_end(&mut self, error: Option<Error>) -> Result<RunRecord> {
+        let id = match self.id {
+            Ok(id) => id,
+            Err(_) => Store::open(&mut self.session).await?.begin_run().await?,
+        };
+        self.id = Ok(id);
+
+        self.unwritten_events
+            .extend(record::run_event(id, &self.done));
+        let error = error.or(self.write_events().await.err());
         merge_filter_builds(&mut self.steps);
         let mut store = Store::open(&mut self.session).await?;
-        store.finish_run(self.id, &self.steps, error).await
+        store.finish_run(id, &self.steps, error.as_ref()).await
     }
 
-    /// Does the run's work, and continues in further turns while some of it needs a long one.
+    /// Does the run's work, and continues in further turns while some of it has been put off.
     async fn work_in_turns(&mut self) -> Result<()> {
         self.work_in_turn().await?;
-        while self.needs_long_turn && !self.context.stop.is_cancelled() {
+        while (self.needs_long_turn || self.needs_standbys) && !self.context.stop.is_cancelled() {
             self.wait_for_next_turn().await?;
             self.work_in_turn().await?;
         }
         Ok(())
     }
 
-    /// Gives up the connection and the run lock, and connects again in a long turn if possible.
+    /// Gives up the connection and the run lock, waits for a long turn or for the standbys, and
+    /// connects again.
     async fn wait_for_next_turn(&mut self) -> Result<()> {
         self.session.close();
-        self.needs_long_turn = false;
+        let Context { database, stop, .. } = &self.context;
 
-        let database = &self.context.database;
-        let long_turn = timeout(LONG_TURN_WAIT, database.wait_for_turn(TurnLength::Long));
-        let turn = match self.context.stop.run_until_cancelled(long_turn).await {
-            Some(Ok(turn)) => turn?,
-            // After the timeout a repair may be due. After a stop, the run must record its end.
-            Some(Err(_)) | None => database.wait_for_turn(TurnLength::Short).await?,
+        let mut long_turn = None;
+        if self.needs_long_turn {
+            let wait = timeout(LONG_TURN_WAIT, database.wait_for_turn(TurnLength::Long));
+            long_turn = stop
+                .run_until_cancelled(wait)
+                .await
+                .and_then(|turn| turn.ok());
+        } else if let Some(waited) = stop.run_until_cancelled(self.standbys.wait(database)).await {
+            waited?;
+        }
+        self.needs_long_turn = false;
+        self.needs_standbys = false;
+
+        // After the timeout a repair may be due. After a stop, the run must record its end.
+        let turn = match long_turn {
+            Some(turn) => turn?,
+            None => database.wait_for_turn(TurnLength::Short).await?,
         };
         self.session = database.connect_with_turn(turn).await?;
         Ok(())
@@ -214,7 +258,10 @@ impl Run {
             self.apply_settings().await?;
         }
         let observation = self.make_passes().await?;
-        self.remove_after_standbys(&observation).await
+        if self.needs_long_turn || self.context.stop.is_cancelled() {
+            return Ok(());
+        }
+        self.account_for_removals(&observation).await
     }
 
     /// Makes passes until one has nothing to do, but at most [`MAX_PASSES`]. Returns the
@@ -223,14 +270,14 @@ impl Run {
     /// A rebuild of a filter takes one pass for each segment, so that more urgent steps can come
     /// in between. Those passes do not count, because each brings the rebuild closer to its end.
     async fn make_passes(&mut self) -> Result<Observation> {
-        let mut is_first_pass = true;
         let mut passes_left = MAX_PASSES;
         loop {
             let observation = self.context.observe(&mut self.session).await?;
-            record::store_observation(&mut self.session, &self.context, &observation).await?;
+            let stored = record::store_observation(&mut self.session, &self.context, &observation);
+            self.store_error = error_unless_unreachable(stored.await)?;
 
             let steps_before = self.steps.len();
-            self.make_pass(&observation, is_first_pass).await?;
+            self.make_pass(&observation).await?;
             let new_steps = &self.steps[steps_before..];
             if !only_builds_filters(new_steps) {
                 passes_left -= 1;
@@ -238,7 +285,6 @@ impl Run {
             if new_steps.is_empty() || passes_left == 0 {
                 return Ok(observation);
             }
-            is_first_pass = false;
         }
     }
 
@@ -264,21 +310,16 @@ impl Run {
 
     /// Plans, and applies each step that is due, except for these:
     ///
-    /// 1. A removal on a server with a standby, which comes at the end of the run.
-    /// 2. A removal after the first pass, or before the configured settings are stored.
-    /// 3. A step that belongs to a change which has already failed in this run.
-    /// 4. A step that waits for the schedule, in a run that the service has started outside it.
+    /// 1. A step that belongs to a change which has already failed in this run.
+    /// 2. A step that waits for the schedule, in a run that the service has started outside it.
+    /// 3. A removal that has to wait for a standby, or of a table that this run has attached.
+    /// 4. A count or a freeze after a step of a filter, whose next step would be more urgent.
     /// 5. A step that can take long, until the run has a long turn.
-    async fn make_pass(&mut self, observation: &Observation, is_first_pass: bool) -> Result<()> {
+    async fn make_pass(&mut self, observation: &Observation) -> Result<()> {
+        let mut has_built_filter = false;
         for (inbox, step) in due_steps(observation) {
             if self.context.stop.is_cancelled() {
                 break;
-            }
-            if step.phase.removes() && observation.server.has_standby {
-                continue;
-            }
-            if step.phase == Phase::Remove && !self.may_remove(inbox, is_first_pass) {
-                continue;
             }
             if find_failure(&self.steps, &step).is_some() {
                 continue;
@@ -287,79 +328,70 @@ impl Run {
                 self.carry_over_last_failure(&step);
                 continue;
             }
+            if step.phase.removes() && !self.may_remove(&step, inbox, observation) {
+                continue;
+            }
+            if step.phase > Phase::RemoveFilter && has_built_filter {
+                continue;
+            }
             if can_take_long(&step, inbox) && !self.try_long_turn() {
                 continue;
             }
             let record = self.apply_step(step, inbox, observation.now).await?;
+            has_built_filter |= is_filter_build(&record.step) && record.error().is_none();
             self.steps.push(record);
         }
         Ok(())
     }
 
-    /// Applies the removals that the passes have left because the server has a standby. They come
-    /// last, so that no other step waits for that standby.
-    async fn remove_after_standbys(&mut self, observation: &Observation) -> Result<()> {
-        let removals = self.removals_left(observation);
-        if !self.started_by.waits_for_standbys() {
-            // The removals are left to a later run.
-            for (_, step) in &removals {
-                self.carry_over_last_failure(step);
+    fn may_remove(&self, removal: &Step, inbox: &Inbox, observation: &Observation) -> bool {
+        if self.has_attached_table_of(removal) {
+            return false;
+        }
+        match self.standbys.decide(observation, inbox) {
+            Decision::Remove => true,
+            Decision::Wait | Decision::Postpone => false,
+            Decision::Force => {
+                tracing::warn!(
+                    "{removal}: a standby is busy, but this cannot be postponed further"
+                );
+                true
             }
-            return Ok(());
         }
-        if !removals.is_empty() && !self.try_long_turn() {
-            return Ok(());
-        }
-
-        // This is needed even without removals, to clear the stored postponements.
-        self.remove_or_postpone(observation, removals).await
     }
 
-    /// Waits for the standbys, and applies or postpones each removal. Stores which inboxes still
-    /// wait, unless the run is stopped first.
-    async fn remove_or_postpone(
-        &mut self,
-        observation: &Observation,
-        removals: Vec<(&Inbox, Step)>,
-    ) -> Result<()> {
-        let mut due: Vec<&Inbox> = removals.iter().map(|(inbox, _)| *inbox).collect();
-        due.dedup_by_key(|inbox| inbox.stored.id);
-        let stop = self.context.stop.clone();
-        let postponed =
-            standbys::wait_or_postpone(&mut self.session, observation, &due, &stop).await?;
+    /// Deals with the removals that the passes have left because of a standby. The run either waits
+    /// for the standbys now, when no other step has to wait with it, or records the postponement.
+    async fn account_for_removals(&mut self, observation: &Observation) -> Result<()> {
+        let mut removals = due_steps(observation);
+        removals.retain(|(_, step)| step.phase.removes() && !self.has_attached_table_of(step));
 
         // The inboxes whose time of waiting keeps counting after this run.
-        let mut waiting = postponed.clone();
+        let mut waiting = HashSet::new();
         for (inbox, step) in removals {
-            if stop.is_cancelled() {
-                return Ok(());
-            }
-            if postponed.contains(&inbox.stored.id) {
-                self.record_postponed(step);
-            } else if find_failure(&self.steps, &step).is_none() {
-                let record = self.apply_step(step, inbox, observation.now).await?;
-                if standbys::stays_overdue(observation, inbox, &record) {
+            let error = find_failure(&self.steps, &step).and_then(StepRecord::error);
+            let has_met_lock = error.is_some_and(|error| error.kind == ErrorKind::Busy);
+            match self.standbys.decide(observation, inbox) {
+                Decision::Wait if !self.started_by.waits_for_standbys() => {
+                    self.carry_over_last_failure(&step);
+                }
+                Decision::Wait => self.needs_standbys |= error.is_none(),
+                Decision::Postpone => {
+                    waiting.insert(inbox.stored.id);
+                    self.record_postponed(step);
+                }
+                // The next run tries again at once, and not after another whole postponement.
+                Decision::Force if has_met_lock => {
                     waiting.insert(inbox.stored.id);
                 }
-                self.steps.push(record);
+                Decision::Force | Decision::Remove => {}
             }
         }
-        standbys::store_postponements(&mut self.session, observation, &waiting).await
-    }
 
-    /// The removals that the passes have left because of a standby. As in [`Self::may_remove`],
-    /// an inbox with pending settings and a day that this run has attached are left out.
-    fn removals_left<'a>(&self, observation: &'a Observation) -> Vec<(&'a Inbox, Step)> {
-        if !observation.server.has_standby {
-            return Vec::new();
+        if self.needs_standbys || !self.started_by.waits_for_standbys() {
+            return Ok(());
         }
-        let mut removals = due_steps(observation);
-        removals.retain(|(inbox, step)| {
-            step.phase.removes()
-                && !apply_settings::is_pending(&self.context, inbox)
-                && !self.has_attached_table_of(step)
-        });
-        removals
+        standbys::store_postponements(&mut self.session, observation, &waiting).await
     }
 
     /// Whether this run has created or attached the table that `removal` would remove.
@@ -393,15 +425,9 @@ impl Run {
         }
     }
 
-    /// Whether this pass may remove the inbox's partitions. Only the first does, so that a run
-    /// never detaches one that it has just attached.
-    fn may_remove(&self, inbox: &Inbox, is_first_pass: bool) -> bool {
-        is_first_pass && !apply_settings::is_pending(&self.context, inbox)
-    }
-
     /// Applies a step. For a step in backoff, it returns the last failure instead, so that health
     /// checks keep reporting it. A failure of the step is in the returned record. `Err` means that
-    /// the database is unreachable, or that the outcome could not be recorded, and ends the run.
+    /// the database is unreachable, and ends the run.
     async fn apply_step(
         &mut self,
         step: Step,
@@ -462,7 +488,8 @@ impl Run {
     async fn record_success(&mut self, step: &Step, history: History) -> Result<()> {
         tracing::debug!(reason = step.reason, "{step}");
         if let Some(event) = record::step_event(step, history) {
-            self.record_event(event).await?;
+            self.unwritten_events.push(event);
+            error_unless_unreachable(self.write_events().await)?;
         }
         self.done.push(DoneStep {
             step: step.clone(),
@@ -471,12 +498,27 @@ impl Run {
         Ok(())
     }
 
-    async fn record_event(&mut self, event: Event) -> Result<()> {
-        let event = Event {
-            run: Some(self.id),
-            ..event.by(&self.context.audit)
-        };
-        store::write(&mut self.session, vec![event.insert_sql()]).await
+    async fn write_events(&mut self) -> Result<()> {
+        if self.unwritten_events.is_empty() {
+            return Ok(());
+        }
+        let mut statements = Vec::new();
+        for event in &self.unwritten_events {
+            let mut event = event.clone().by(&self.context.audit);
+            event.run = self.id.as_ref().ok().copied();
+            statements.push(event.insert_sql());
+        }
+        store::write(&mut self.session, statements).await?;
+        self.unwritten_events.clear();
+        Ok(())
+    }
+}
+
+/// Returns the error of a write that the run can do without. Only a lost connection ends the run.
+fn error_unless_unreachable(written: Result<()>) -> Result<Option<Error>> {
+    match written {
+        Err(error) if error.kind == ErrorKind::Unreachable => Err(error),
+        written => Ok(written.err()),
     }
 }
 

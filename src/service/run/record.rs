@@ -46,6 +46,14 @@ pub(super) fn run_event(id: i64, done: &[DoneStep]) -> Option<Event> {
     Some(event)
 }
 
+/// The context for the error of a run that cannot be recorded. It says what the run has done.
+pub(super) fn failure_to_record(done: &[DoneStep]) -> String {
+    match summarize(done) {
+        Some(summary) => format!("the run has {summary}, but cannot be recorded"),
+        None => "the run cannot be recorded".into(),
+    }
+}
+
 /// Groups the tables by verb, as in `created a and b; dropped c`. `None` if no step has a verb.
 fn summarize(done: &[DoneStep]) -> Option<String> {
     let mut tables_by_verb: Vec<(&str, Vec<&String>)> = Vec::new();
@@ -95,7 +103,13 @@ pub(crate) async fn store_observation(
     let now = observation.now;
     exposures::find(&observation.inboxes, &exact_at, now)
         .record(session)
-        .await
+        .await?;
+
+    // A clock that is ahead would make recent events look old enough to delete.
+    if observation.conditions().clocks_agree {
+        store::write(session, vec![events::prune_sql()]).await?;
+    }
+    Ok(())
 }
 
 /// Requests a count of doubled messages for each inbox that this process has seen exposed. That is
@@ -117,7 +131,8 @@ async fn request_doubled_counts(
     Ok(())
 }
 
-/// Returns the statements that store an observation, and that delete old events.
+/// Returns the statements that store an observation. They write neither runs nor events, so that
+/// the removal delay keeps counting if those tables cannot be written.
 fn observation_sql(observation: &Observation) -> Vec<Sql> {
     let now = observation.now;
     let conditions = observation.conditions();
@@ -138,10 +153,6 @@ fn observation_sql(observation: &Observation) -> Vec<Sql> {
     }
 
     statements.push(inboxes::confirm_exact_sql(exact_inboxes, now));
-    // A clock that is ahead would make recent events look old enough to delete.
-    if conditions.clocks_agree {
-        statements.push(events::prune_sql());
-    }
     statements
 }
 

@@ -3,67 +3,97 @@
 //! A detach or a drop takes an exclusive lock, and a standby replays it. If a dump there has locked
 //! the table, replay stops, and after 30 seconds the dump is cancelled.
 
-use std::collections::HashSet;
+use std::{collections::HashSet, time::Duration};
 
-use chrono::TimeDelta;
-use tokio_util::sync::CancellationToken;
+use chrono::{DateTime, TimeDelta, Utc};
 use uuid::Uuid;
 
 use super::Observation;
 use crate::service::{
-    error::{ErrorKind, Result},
+    error::Result,
     inbox::Inbox,
     postgres::{
-        Session, StepRecord, standbys,
+        Database, Session,
+        standbys::{self, Report},
         store::{self, inboxes},
     },
 };
 
-/// The health check warns once the removals of an inbox have been postponed for this long.
-pub(crate) const WARN_AFTER: TimeDelta = TimeDelta::days(1);
+/// By default, removals go ahead after this long, so that the disk does not fill.
+pub(crate) const DEFAULT_MAX_POSTPONEMENT: Duration = Duration::from_hours(48);
 
-/// After this long the removals go ahead, so that the disk does not fill.
-pub(crate) const GO_AHEAD_AFTER: TimeDelta = TimeDelta::days(2);
+const WARN_AFTER: TimeDelta = TimeDelta::days(1);
 
-/// Waits for the standbys, and returns the ids of the inboxes whose removals are postponed. `due`
-/// has the inboxes with something to remove.
-///
-/// 1. If the standbys become idle within the wait, nothing is postponed.
-/// 2. Otherwise an inbox is postponed, until that has lasted for [`GO_AHEAD_AFTER`].
-/// 3. That time starts again whenever a run postpones nothing for the inbox, unless a removal that
-///    went ahead has met a lock.
-pub(super) async fn wait_or_postpone(
-    session: &mut Session,
-    observation: &Observation,
-    due: &[&Inbox],
-    stop: &CancellationToken,
-) -> Result<HashSet<Uuid>> {
-    let mut postponed = HashSet::new();
-    for inbox in due {
-        if observation.removals_postponed_for(inbox) < GO_AHEAD_AFTER {
-            postponed.insert(inbox.stored.id);
-        } else {
-            let inbox = inbox.name();
-            tracing::warn!(%inbox, "removals have waited two days for a standby, and go ahead");
-        }
-    }
-    if !postponed.is_empty() && standbys::wait_until_idle(session, stop).await? {
-        postponed.clear();
-    }
-    Ok(postponed)
+/// A report that the standbys are idle is renewed after this time, because a dump may have begun.
+const MAX_REPORT_AGE: Duration = Duration::from_secs(10);
+
+/// The last of these waits counts for the rest of the run, so that a slow run comes to an end.
+const MAX_WAITS: u32 = 3;
+
+/// What a run does with the removals of an inbox.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Decision {
+    Remove,
+    /// The run has to wait for the standbys first.
+    Wait,
+    Postpone,
+    /// A standby is busy, but the removals have been postponed for the longest time allowed.
+    Force,
 }
 
-/// Whether a removal went ahead after the whole wait, and met a lock. The next run then tries it
-/// again at once, and not after another two days.
-pub(super) fn stays_overdue(
+/// What one run has found out about the standbys.
+#[derive(Default)]
+pub(super) struct Standbys {
+    report: Option<Report>,
+    waits: u32,
+}
+
+impl Standbys {
+    pub(super) async fn wait(&mut self, database: &Database) -> Result<()> {
+        self.report = Some(standbys::wait_until_idle(database).await?);
+        self.waits += 1;
+        Ok(())
+    }
+
+    /// Decides by these rules:
+    ///
+    /// 1. Without a standby, or with a `max_postponement` of zero, removals go ahead.
+    /// 2. Otherwise the run waits for the standbys. If they become idle, removals go ahead.
+    /// 3. If they do not, removals are postponed, until that has lasted for `max_postponement`.
+    pub(super) fn decide(&self, observation: &Observation, inbox: &Inbox) -> Decision {
+        if !observation.waits_for_standbys() {
+            return Decision::Remove;
+        }
+        let Some(report) = self.report else {
+            return Decision::Wait;
+        };
+
+        if report.are_idle {
+            let is_outdated = report.at.elapsed() > MAX_REPORT_AGE && self.waits < MAX_WAITS;
+            return if is_outdated {
+                Decision::Wait
+            } else {
+                Decision::Remove
+            };
+        }
+        match observation.postponements.get(&inbox.stored.id) {
+            Some(first) if first.since + observation.max_postponement <= observation.now => {
+                Decision::Force
+            }
+            Some(_) | None => Decision::Postpone,
+        }
+    }
+}
+
+/// Since when the removals of an inbox have been postponed, if that deserves a warning. It takes a
+/// day and two runs, because with a daily schedule, one run can meet a dump that ends soon after.
+pub(crate) fn long_postponed_since(
     observation: &Observation,
     inbox: &Inbox,
-    removal: &StepRecord,
-) -> bool {
-    observation.removals_postponed_for(inbox) >= GO_AHEAD_AFTER
-        && removal
-            .error()
-            .is_some_and(|error| error.kind == ErrorKind::Busy)
+) -> Option<DateTime<Utc>> {
+    let postponement = observation.postponements.get(&inbox.stored.id)?;
+    let is_long = postponement.is_repeated && observation.now - postponement.since >= WARN_AFTER;
+    (is_long && observation.waits_for_standbys()).then_some(postponement.since)
 }
 
 /// Stores since when each inbox in `postponed` has waited, and clears that time for the others.
@@ -77,7 +107,7 @@ pub(super) async fn store_postponements(
         let id = inbox.stored.id;
         if postponed.contains(&id) {
             statements.push(inboxes::postpone_removals_sql(id, observation.now));
-        } else if observation.postponed_since.contains_key(&id) {
+        } else if observation.postponements.contains_key(&id) {
             statements.push(inboxes::end_postponement_sql(id));
         }
     }

@@ -280,7 +280,11 @@ impl Observer {
         if let Some(failure) = self.runs.failed_start()
             && self.last_outage.is_none_or(|outage| outage < failure.at)
         {
-            let mut problem = connections::failed_start_problem(&failure.error);
+            let mut problem = if failure.has_worked {
+                connections::unrecorded_runs_problem(&failure.error)
+            } else {
+                connections::failed_start_problem(&failure.error)
+            };
             problem.since = snapshot.observed_at.unwrap_or_default();
             // Remove the failure of an earlier run. Both problems are of the same kind, so the
             // history would confuse them.

@@ -60,8 +60,10 @@ impl Request {
 
 #[derive(Default)]
 struct Progress {
-    /// The id of the run in progress.
+    /// The id of the run in progress, if it has a row in `inboxd.runs`.
     running: Option<i64>,
+    /// Whether a run is in progress, with or without an id.
+    has_begun: bool,
     last_error: Option<Error>,
     /// Set if the last run could not begin. It lasts until another run has begun.
     failed_start: Option<FailedStart>,
@@ -72,6 +74,8 @@ struct Progress {
 #[derive(Clone)]
 pub(super) struct FailedStart {
     pub(super) error: Error,
+    /// Whether the run has done its work nevertheless, because only its row could not be written.
+    pub(super) has_worked: bool,
     pub(super) at: Instant,
 }
 
@@ -117,10 +121,11 @@ impl Scheduler {
                     return;
                 };
                 let result = self.run_once(session, &mut requests).await;
-                if let Err(error) = &result {
+                let error = result.map_or_else(Some, |record| record.error);
+                if let Some(error) = &error {
                     tracing::warn!(%error, "a maintenance run failed");
                 }
-                self.runs.note_end(result.err());
+                self.runs.note_end(error);
                 // Dropping the requests wakes their senders, so the result must be noted first.
                 requests.clear();
             }
@@ -159,8 +164,10 @@ impl Scheduler {
     ) -> Result<RunRecord> {
         match self.begin_run(session, requests).await {
             Ok(run) => {
-                self.runs.note_beginning(run.id);
-                answer_operators(requests, &Ok(run.id));
+                let no_record = "the run has started, but cannot be recorded";
+                let id = run.id.clone().map_err(|error| error.context(no_record));
+                self.runs.note_beginning(id.as_ref().ok().copied());
+                answer_operators(requests, &id);
                 finish_in_own_task(run).await
             }
             Err(error) => {
@@ -227,23 +234,27 @@ impl Runs {
         let _ = self.requests.send(request);
     }
 
-    fn note_beginning(&self, id: i64) {
+    fn note_beginning(&self, id: Option<i64>) {
         self.progress.send_if_modified(|progress| {
-            progress.running = Some(id);
-            progress.failed_start = None;
+            progress.running = id;
+            progress.has_begun = true;
+            if id.is_some() {
+                progress.failed_start = None;
+            }
             // Do not wake the callers of `next_end`: the run has only begun.
             false
         });
     }
 
     /// Stores the result of a run, and wakes the callers of [`Runs::next_end`]. An error of a run
-    /// that never began is also stored as a failed start.
+    /// without an id is also stored as a failed start.
     fn note_end(&self, error: Option<Error>) {
         self.progress.send_modify(|progress| {
-            let has_begun = progress.running.take().is_some();
-            if !has_begun && let Some(error) = &error {
-                progress.failed_start = Some(FailedStart {
-                    error: error.clone(),
+            let has_worked = std::mem::take(&mut progress.has_begun);
+            if progress.running.take().is_none() {
+                progress.failed_start = error.clone().map(|error| FailedStart {
+                    error,
+                    has_worked,
                     at: Instant::now(),
                 });
             }

@@ -1,16 +1,25 @@
 //! Eight consumers get the same messages, while handlers fail and panic, calls are dropped and
-//! sessions are killed.
+//! sessions are killed. All faults follow the progress of the calls and not the clock, so a busy
+//! machine gets the same storm as an idle one.
 
-use std::{collections::VecDeque, panic::AssertUnwindSafe, time::Instant};
+use std::{
+    collections::VecDeque, future::poll_fn, panic::AssertUnwindSafe, pin::pin, sync::Arc,
+    task::Poll,
+};
 
 use futures_util::FutureExt;
 use rand::seq::SliceRandom;
-use tokio::task::JoinSet;
+use tokio::{sync::Notify, task::JoinSet};
 
 use super::*;
-use crate::support::PATIENCE;
 
 const MESSAGES: i64 = 150;
+
+/// A consumer needs about three calls for each message.
+const MAX_CALLS: i64 = 30 * MESSAGES;
+
+/// Sessions are killed after one in this many calls.
+const CALLS_PER_KILL: u32 = 40;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn every_message_is_processed_once_whatever_fails() {
@@ -19,39 +28,41 @@ async fn every_message_is_processed_once_whatever_fails() {
         .await
         .with_lock_timeout(Duration::from_millis(200));
     let pool = pool(&database, 8).await;
-    let stop = CancellationToken::new();
-    let killer = tokio::spawn(kill_sessions(database.clone(), stop.clone()));
-    let consumers = (0..8).map(|_| consume(inbox.clone(), pool.clone()));
-    JoinSet::from_iter(consumers).join_all().await;
+    let (kill, stop) = (Arc::new(Notify::new()), CancellationToken::new());
+    let killer = tokio::spawn(kill_sessions(database.clone(), kill.clone(), stop.clone()));
+    let consumers = (0..8).map(|_| consume(inbox.clone(), pool.clone(), kill.clone()));
+    let dropped_calls = JoinSet::from_iter(consumers).join_all().await;
     stop.cancel();
     assert!(killer.await.unwrap() > 0);
+    assert!(dropped_calls.iter().sum::<u32>() > 0);
     let counts = "select array[count(*), count(distinct message_id)] from work";
     assert_eq!(database.value::<Vec<i64>>(counts).await, [MESSAGES; 2]);
 }
 
-/// Returns how many sessions it has killed.
-async fn kill_sessions(database: Database, stop: CancellationToken) -> i64 {
+/// Kills two sessions at each request, and returns how many it has killed.
+async fn kill_sessions(database: Database, request: Arc<Notify>, stop: CancellationToken) -> i64 {
     let kill = "select count(pg_terminate_backend(pid)) from (
         select pid from pg_stat_activity
         where datname = current_database() and pid <> pg_backend_pid()
         order by random() limit 2) as victims";
     let (mut session, mut killed) = (database.connect().await, 0);
-    while !stop.is_cancelled() {
+    while stop.run_until_cancelled(request.notified()).await.is_some() {
         let count = sqlx::query_scalar::<_, i64>(kill).fetch_one(&mut session);
         killed += count.await.unwrap();
-        tokio::time::sleep(Duration::from_millis(50)).await;
     }
     killed
 }
 
-/// Delivers each message until it was acknowledged twice.
-async fn consume(inbox: Inbox, pool: PgPool) {
+/// Delivers each message until it was acknowledged twice. Returns how many calls it has dropped.
+async fn consume(inbox: Inbox, pool: PgPool, kill: Arc<Notify>) -> u32 {
     let mut numbers = Vec::from_iter(0..MESSAGES);
     numbers.shuffle(&mut rand::rng());
     let mut queue = VecDeque::from(numbers.repeat(2));
-    let start = Instant::now();
-    while let Some(number) = queue.pop_front() {
-        assert!(start.elapsed() < PATIENCE, "{} are left", queue.len());
+    let mut dropped_calls = 0;
+    for _ in 0..MAX_CALLS {
+        let Some(number) = queue.pop_front() else {
+            return dropped_calls;
+        };
         let message = message(&number.to_string());
         let handling = inbox.process(&pool, &message, async |transaction| {
             work(transaction, &message.id).await?;
@@ -61,10 +72,29 @@ async fn consume(inbox: Inbox, pool: PgPool) {
                 _ => Ok(()),
             }
         });
-        let limit = Duration::from_millis(rand::random_range(1..100));
-        let result = tokio::time::timeout(limit, AssertUnwindSafe(handling).catch_unwind()).await;
-        if !matches!(result, Ok(Ok(Ok(_)))) {
+        let call = AssertUnwindSafe(handling).catch_unwind();
+        let result = drop_after(rand::random_range(0..60), call).await;
+        dropped_calls += u32::from(result.is_none());
+        if !matches!(result, Some(Ok(Ok(_)))) {
             queue.push_back(number);
         }
+        if rand::random_ratio(1, CALLS_PER_KILL) {
+            kill.notify_one();
+        }
     }
+    panic!("{} deliveries are left", queue.len());
+}
+
+/// Runs a call, but drops it as soon as it has to wait more than this many times.
+async fn drop_after<T>(mut waits: u32, call: impl Future<Output = T>) -> Option<T> {
+    let mut call = pin!(call);
+    poll_fn(|context| match call.as_mut().poll(context) {
+        Poll::Ready(output) => Poll::Ready(Some(output)),
+        Poll::Pending if waits == 0 => Poll::Ready(None),
+        Poll::Pending => {
+            waits -= 1;
+            Poll::Pending
+        }
+    })
+    .await
 }

@@ -10,7 +10,7 @@ use sqlx::PgConnection;
 use crate::support::{
     Output,
     consumer::ISOLATION_LEVELS,
-    filter::{STATE, check_filter, insert_many, without_guard},
+    filter::{FAIL_BUILDS, STATE, check_filter, insert_many, without_guard},
     scenario::{FIRST_DAY, FIRST_PARTITION, Scenario, attempt, attempt_on, commit, insert},
 };
 
@@ -126,6 +126,7 @@ fn assert_no_reset(run: &Output) {
 }
 
 /// Lives through three retention periods, in which no run may read a partition before yesterday's.
+/// The filter must stay small.
 async fn steady_traffic(retention_days: u32, messages: u32) -> Scenario {
     let scenario = Scenario::inbox_with(&[&format!("--retention={retention_days}d")]).await;
     let mut sizes = BTreeSet::new();
@@ -138,21 +139,22 @@ async fn steady_traffic(retention_days: u32, messages: u32) -> Scenario {
         sizes.insert(buckets(&scenario).await);
     }
     assert_eq!(sizes.len(), 1, "the number of buckets changed: {sizes:?}");
+    let bytes = bytes_per_id(&scenario).await;
+    println!("{retention_days} days: {bytes:.2} bytes per id");
+    assert!(bytes <= MAX_BYTES_PER_ID, "{retention_days} days: {bytes}");
     scenario
 }
 
 #[tokio::test]
 async fn with_steady_traffic_a_night_reads_only_yesterday_and_the_filter_stays_small() {
-    for (retention_days, messages) in [(7, 11_000), (14, 6_000)] {
-        let bytes = bytes_per_id(&steady_traffic(retention_days, messages).await).await;
-        println!("{retention_days} days: {bytes:.2} bytes per id");
-        assert!(bytes <= MAX_BYTES_PER_ID, "{retention_days} days: {bytes}");
-    }
+    steady_traffic(7, 11_000).await;
 }
 
+/// `RETENTION_DAYS=70` runs it with the longest retention that the docs have figures for.
 #[tokio::test]
 async fn with_a_long_retention_a_night_reads_only_yesterday_and_segments_span_several_days() {
-    let scenario = steady_traffic(70, 5).await;
+    let days = std::env::var("RETENTION_DAYS").map_or(14, |days| days.parse().unwrap());
+    let scenario = steady_traffic(days, 84_000 / days).await;
     let filter = filter(&scenario).await;
     let segments = filter["segments"].as_array().unwrap().len();
     assert!((8..=10).contains(&segments), "{filter}");
@@ -452,11 +454,7 @@ async fn the_filter_is_not_copied_if_a_covered_partition_changes_while_the_run_w
 async fn partitions_expire_on_time_while_the_filter_cannot_be_built_for_three_weeks() {
     let scenario = Scenario::inbox().await;
     live(&scenario, 3, 20).await;
-    let full_disk = "create function fail() returns event_trigger language plpgsql as $$ begin
-            if current_query() ~ 'fingerprints bytea' then raise disk_full; end if;
-        end $$;
-        create event trigger fail on ddl_command_start execute function fail()";
-    scenario.admin.execute(full_disk).await;
+    scenario.admin.execute(FAIL_BUILDS).await;
     let first_day: NaiveDate = FIRST_DAY.parse().unwrap();
     for _ in 0..21 {
         receive(&scenario, 20).await;

@@ -7,6 +7,7 @@ use serde_json::{Value, json};
 use super::webhook::Receiver;
 use crate::support::{
     eventually,
+    filter::FAIL_BUILDS,
     scenario::{FIRST_PARTITION, Scenario, attempt, commit, insert, message_id},
 };
 
@@ -147,6 +148,21 @@ async fn duplicates_of_a_detached_day_are_counted_once_it_is_attached_again() {
     assert_eq!(
         scenario.problems().await,
         ["inbox: 5 messages were accepted twice"]
+    );
+}
+
+#[tokio::test]
+async fn messages_are_counted_even_if_the_filter_cannot_be_built() {
+    let scenario = with_messages_of_yesterday().await;
+    scenario.admin.execute(FAIL_BUILDS).await;
+    deliver_unguarded(&scenario, 1..4).await;
+    scenario.inboxd(&["run"]).run().await;
+    assert_eq!(
+        scenario.problems().await,
+        [
+            "inbox: the duplicate filter is out of date",
+            "inbox: 3 messages were accepted twice"
+        ]
     );
 }
 

@@ -1,86 +1,14 @@
 //! A standby replays the exclusive lock of a removal, which would cancel a dump that runs there.
 
-use std::process::Stdio;
-
 use chrono::TimeDelta;
-use tokio::process::{Child, Command};
 
 use crate::support::{
-    Database, Server,
-    postgres::programs,
     scenario::{FIRST_PARTITION, Scenario, commit},
+    standby::{Standby, WAITING},
 };
 
 const FILTERS: &str = "select count(*) from pg_class where relname ~ '^inbox_filter_[0-9]+$'";
-const WAITING: &str =
-    "select from pg_stat_activity where usename = 'app' and query ~ 'oldest_needed'";
-
-struct Standby {
-    database: Database,
-    server: Server,
-}
-
-impl Standby {
-    /// Starts a standby with feedback. It cancels a query as soon as replay has to wait for it.
-    async fn of(scenario: &Scenario, slot: Option<&str>) -> Self {
-        for setting in [
-            "hot_standby_feedback = on",
-            "wal_receiver_status_interval = 1",
-            "max_standby_streaming_delay = 0",
-            // Vacuum can cancel queries too, and is not the subject.
-            "autovacuum = off",
-            // The clock of the primary jumps by days.
-            "wal_sender_timeout = 0",
-            "wal_receiver_timeout = 0",
-        ] {
-            let alter = format!("alter system set {setting}");
-            scenario.admin.execute(&alter).await;
-        }
-        if let Some(slot) = slot {
-            let create = format!("select pg_create_physical_replication_slot('{slot}')");
-            scenario.admin.execute(&create).await;
-            let alter = format!("alter system set primary_slot_name = {slot}");
-            scenario.admin.execute(&alter).await;
-        }
-        scenario.admin.execute("select pg_reload_conf()").await;
-
-        let server = scenario.server.standby();
-        let feedback = "select from pg_stat_replication where backend_xmin is not null
-            union all select from pg_replication_slots where xmin is not null";
-        scenario.wait_for(feedback).await;
-        Self {
-            database: Database::on_port(server.port, "postgres"),
-            server,
-        }
-    }
-
-    /// Starts a dump, which stays open until its output is read.
-    async fn dump(&self) -> Child {
-        let dump = Command::new(programs().join("pg_dump"))
-            .arg(&self.database.url)
-            .stdout(Stdio::piped())
-            .stderr(Stdio::piped())
-            .kill_on_drop(true)
-            .spawn()
-            .unwrap();
-        let copying = "select from pg_stat_activity
-            where application_name = 'pg_dump' and query ~ '^COPY'";
-        self.database.wait_for(copying).await;
-        dump
-    }
-
-    /// Waits until all that the primary has done so far is replayed.
-    async fn catch_up(&self, scenario: &Scenario) {
-        let position = "select pg_current_wal_insert_lsn()::text from pg_current_xact_id()";
-        let position: String = scenario.admin.value(position).await;
-        let replayed = format!("select where pg_last_wal_replay_lsn() >= '{position}'");
-        self.database.wait_for(&replayed).await;
-    }
-
-    fn has_cancelled_a_query(&self) -> bool {
-        self.server.log().contains("conflict with recovery")
-    }
-}
+const WARNING: &str = "inbox: removals are waiting for a standby";
 
 /// An inbox whose first day is removed by tomorrow's run, and a table that fills a pipe.
 async fn first_day_due_tomorrow() -> Scenario {
@@ -94,7 +22,7 @@ async fn first_day_due_tomorrow() -> Scenario {
 #[tokio::test]
 async fn a_dump_over_midnight_postpones_removals_and_nothing_else() {
     let scenario = first_day_due_tomorrow().await;
-    let standby = Standby::of(&scenario, None).await;
+    let standby = Standby::of(&scenario.server, &scenario.admin, None).await;
     let dump = standby.dump().await;
 
     scenario.skip_days(1);
@@ -115,11 +43,23 @@ async fn a_dump_over_midnight_postpones_removals_and_nothing_else() {
     assert_eq!(repair.steps(), ["filter inbox"]);
     assert!(!repair.stdout.contains("postponed"), "{repair:?}");
 
-    standby.catch_up(&scenario).await;
+    standby.catch_up(&scenario.admin).await;
     let dump = dump.wait_with_output().await.unwrap();
     assert!(dump.status.success() && !standby.has_cancelled_a_query());
 
-    assert_eq!(scenario.run().await.done("drop"), [FIRST_PARTITION]);
+    // With a weekly schedule, one postponed run is no warning, and the next run checks again.
+    scenario.skip_days(7);
+    assert!(!scenario.problems().await.contains(&WARNING.to_owned()));
+    let report = standby.open_report("select from inbox").await;
+    let run = tokio::spawn(scenario.inboxd(&["run", "--json"]).run());
+    scenario.wait_for(WAITING).await;
+    commit(report).await;
+    assert_eq!(
+        run.await.unwrap().success().done("drop")[0],
+        FIRST_PARTITION
+    );
+    standby.catch_up(&scenario.admin).await;
+    assert!(!standby.has_cancelled_a_query());
     assert_eq!(scenario.admin.value::<i64>(FILTERS).await, 1);
     let postponed = "select count(postponed_since) from inboxd.inboxes";
     assert_eq!(scenario.admin.value::<i64>(postponed).await, 0);
@@ -129,28 +69,23 @@ async fn a_dump_over_midnight_postpones_removals_and_nothing_else() {
 #[tokio::test]
 async fn a_standby_that_is_never_idle_ends_in_a_warning_and_then_in_the_removal() {
     let scenario = first_day_due_tomorrow().await;
-    let standby = Standby::of(&scenario, Some("standby")).await;
-    let report = "begin isolation level repeatable read; select";
-    let mut earlier_query = standby.database.connect().await;
-    sqlx::raw_sql(report)
-        .execute(&mut earlier_query)
-        .await
-        .unwrap();
+    let standby = Standby::of(&scenario.server, &scenario.admin, Some("standby")).await;
+    let earlier_query = standby.open_report("select").await;
 
     scenario.skip_days(1);
     let run = tokio::spawn(scenario.inboxd(&["run", "--json"]).run());
     scenario.wait_for(WAITING).await;
-    standby.catch_up(&scenario).await;
+    standby.catch_up(&scenario.admin).await;
     let _dump = standby.dump().await;
     commit(earlier_query).await;
     assert_eq!(run.await.unwrap().success().done("detach"), [""; 0]);
     assert_eq!(scenario.problems().await, [""; 0]);
 
-    let warning = "inbox: removals are waiting for a standby".to_owned();
     scenario.server.clock.step(TimeDelta::hours(23));
-    assert!(!scenario.problems().await.contains(&warning));
+    scenario.run().await;
+    assert!(!scenario.problems().await.contains(&WARNING.to_owned()));
     scenario.server.clock.step(TimeDelta::hours(1));
-    assert!(scenario.problems().await.contains(&warning));
+    assert!(scenario.problems().await.contains(&WARNING.to_owned()));
     assert!(!standby.has_cancelled_a_query());
 
     // A lock at the moment of the first attempt does not start the two days again.
@@ -164,7 +99,7 @@ async fn a_standby_that_is_never_idle_ends_in_a_warning_and_then_in_the_removal(
     let dropped = scenario.run().await.done("drop");
     assert_eq!(dropped[0], FIRST_PARTITION);
     assert_eq!(scenario.problems().await, [""; 0]);
-    standby.catch_up(&scenario).await;
+    standby.catch_up(&scenario.admin).await;
     assert!(standby.has_cancelled_a_query());
 }
 
@@ -189,7 +124,7 @@ async fn the_dry_runs_of_adoption_and_undo_say_that_they_do_not_wait_for_a_stand
         count
     };
     assert_eq!(notes().await, 0);
-    let _standby = Standby::of(&scenario, None).await;
+    let _standby = Standby::of(&scenario.server, &scenario.admin, None).await;
     assert_eq!(notes().await, 2);
 }
 

@@ -35,7 +35,11 @@ async fn with_several_inboxes_a_change_needs_a_name_or_all() {
     assert_eq!(retentions(&scenario).await, ["7days", "30days"]);
 
     let all = scenario.ok(&["policy", "--all", "--retention=9d"]).await;
-    assert_eq!(all.stdout.matches("is shorter now").count(), 1, "{all:?}");
+    assert_eq!(
+        all.stdout.matches("keeps less than before").count(),
+        1,
+        "{all:?}"
+    );
     assert_eq!(retentions(&scenario).await, ["9days", "9days"]);
 }
 
@@ -66,7 +70,6 @@ async fn other_commands_store_nothing_from_a_file_that_differs() {
 
     for command in [
         &["acknowledge", "2027-03-01"][..],
-        &["status"],
         &["plan"],
         &["policy"],
         &["hold", "2027-03-02"],
@@ -80,7 +83,9 @@ async fn other_commands_store_nothing_from_a_file_that_differs() {
     }
 
     let status = scenario.inboxd(&["status", "--json"]).config(LONGER);
-    assert_eq!(status.run().await.json()["inboxes"][0]["retention_days"], 7);
+    let status = status.run().await.json();
+    assert_eq!(status["inboxes"][0]["retention_days"], 7);
+    assert_eq!(status["problems"][0]["kind"], "policy_mismatch");
     let plan = scenario.inboxd(&["plan"]).config(LONGER).run().await;
     assert!(plan.stdout.contains("inbox_2027_03_11"), "{plan:?}");
 }
@@ -101,7 +106,7 @@ async fn a_service_that_starts_while_its_database_is_down_removes_nothing_by_the
 }
 
 #[tokio::test]
-async fn nothing_is_removed_until_the_settings_are_stored() {
+async fn settings_that_cannot_be_stored_are_a_warning_and_still_keep_their_partitions() {
     let scenario = Scenario::first_day_due().await;
     let file = "[[inbox]]\nretention = '30d'\nconsumer_roles = ['late']";
     let run = || scenario.inboxd(&["run", "--json"]).config(file).run();

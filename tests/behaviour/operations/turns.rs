@@ -5,7 +5,9 @@ use serde_json::Value;
 use sqlx::{ConnectOptions, Connection};
 use tokio_util::sync::CancellationToken;
 
-use crate::support::{Database, Program, Server, Service, eventually, inboxd, scenario::Scenario};
+use crate::support::{
+    Database, Program, Server, Service, eventually, inboxd, scenario::Scenario, standby::Standby,
+};
 
 /// A statement that contains the name of a role `gate: …` sleeps for as long as that role exists.
 /// Roles are the same in all databases of a server.
@@ -172,6 +174,42 @@ async fn runs_that_wait_for_another_process_leave_a_turn_for_the_others() {
     drop(other_runs);
     site.wait_in_each_database(&has_new_day).await;
     assert!(run.ended().await.success(), "{}", run.log());
+}
+
+#[tokio::test]
+async fn runs_share_one_wait_for_a_standby_that_takes_no_turn_and_can_be_turned_off() {
+    let site = Site::new(6, 100).await;
+    let standby = Standby::of(&site.server, &site.admin, None).await;
+    let _report = standby.open_report("select").await;
+    site.server.clock.step(TimeDelta::days(1));
+    // Three databases have only their old filter to remove, and three have a filter to build.
+    let (built, unbuilt) = site.databases.split_at(3);
+    for database in built {
+        let repair = site.inboxd(&["repair", "--database", database.name()]);
+        repair.run().await.success();
+    }
+    for database in unbuilt {
+        database.execute(GATES).await;
+    }
+    site.close_gate(FILTER_BUILD).await;
+
+    let mut run = site.inboxd(&["run"]).start();
+    let three_builds_and_one_wait = "
+        select from pg_stat_activity where application_name = 'inboxd'
+        having count(*) = 4 and count(*) filter (where wait_event = 'PgSleep') = 3
+          and count(*) filter (where query ~ 'oldest_needed') = 1";
+    site.admin.wait_for(three_builds_and_one_wait).await;
+    site.open_gate(FILTER_BUILD).await;
+    run.signal("TERM");
+    run.ended().await;
+
+    let no_wait = site.inboxd(&["run"]);
+    let no_wait = no_wait.env("INBOXD_SCHEDULE__MAX_POSTPONEMENT", "0s");
+    let steps = no_wait.run().await.success().stdout;
+    assert!(!steps.contains("postponed"), "{steps}");
+    let one_filter =
+        "select from pg_class where relname ~ '^inbox_filter_[0-9]+$' having count(*) = 1";
+    site.wait_in_each_database(one_filter).await;
 }
 
 /// `DATABASES=30` runs it at full size, with `max_connections = 100`.

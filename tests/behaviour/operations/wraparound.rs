@@ -125,6 +125,21 @@ async fn a_freeze_gives_way_to_a_migration() {
 }
 
 #[tokio::test]
+async fn a_freeze_gives_up_on_a_page_that_an_open_cursor_has_pinned() {
+    let scenario = scenario().await;
+    scenario.ok(&["init"]).await;
+    assert_eq!(scenario.deliver(1).await, Ok(1));
+    use_transactions(&scenario, 25_000).await;
+    scenario.skip_days(1);
+    let cursor = "declare report cursor for select * from inbox_2027_03_01; fetch report";
+    let _report = scenario.open_transaction(cursor).await;
+
+    let run = scenario.run().await;
+    assert_eq!(run.done("freeze"), ["inbox_2027_03_03"]);
+    assert!(run.failures()[0].contains("57014"), "{run:?}");
+}
+
+#[tokio::test]
 async fn a_day_that_was_frozen_or_analysed_while_empty_gets_index_scans_once_it_has_rows() {
     let scenario = scenario().await;
     scenario.ok(&["init"]).await;

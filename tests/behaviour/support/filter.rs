@@ -12,6 +12,13 @@ pub(crate) const STATE: &str = "
     from pg_catalog.pg_description join pg_catalog.pg_proc on oid = objoid
     where classoid = 'pg_proc'::regclass and proname = 'inbox_guard'";
 
+/// Makes each build of a filter fail as on a full disk, until the event trigger `fail` is dropped.
+pub(crate) const FAIL_BUILDS: &str = "
+    create function fail() returns event_trigger language plpgsql as $$ begin
+        if current_query() ~ 'fingerprints bytea' then raise disk_full; end if;
+    end $$;
+    create event trigger fail on ddl_command_start execute function fail()";
+
 /// The errors of a check during which a maintenance run drops or locks a table.
 const RACES: [&str; 3] = ["42P01", "40P01", "XX000"];
 

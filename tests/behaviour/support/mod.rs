@@ -19,6 +19,7 @@ mod program;
 mod proxy;
 pub(crate) mod rabbitmq;
 pub(crate) mod scenario;
+pub(crate) mod standby;
 mod tests;
 pub(crate) mod traffic;
 

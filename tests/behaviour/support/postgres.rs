@@ -31,7 +31,7 @@ const USUAL_SETTINGS: [(&str, &str); 5] = [
 /// the server and removes its folder. Arguments: the folder, then the command that stops the
 /// server. It tries twice, because a server that is starting still writes files.
 const CLEANUP: &str = r#"trap "" INT TERM HUP; read -r _; folder=$1; shift
-"$@"; rm -rf -- "$folder" || { sleep 1; "$@"; rm -rf -- "$folder"; }"#;
+"$@"; umount -l "$folder/data/base"; rm -rf -- "$folder" || { sleep 1; "$@"; rm -rf -- "$folder"; }"#;
 
 /// A server of its own, removed when dropped. Its clock can be stepped.
 pub(crate) struct Server {
@@ -201,6 +201,19 @@ impl Server {
             &["-m", "immediate", "stop"],
             &self.folder,
         ));
+    }
+
+    /// Restarts the server with its tables on a file system of 64 MB. The WAL stays where it is.
+    /// Returns `false`, and changes nothing, if this process may not mount a file system.
+    pub(crate) fn move_tables_to_small_disk(&self) -> bool {
+        let script = "cp -a data/base tables && mount -t tmpfs -o size=64m tables data/base &&
+                      cp -a tables/. data/base";
+        let mut shell = Command::new("sh");
+        shell.args(["-c", script]).current_dir(&self.folder);
+        self.stop();
+        let has_moved = shell.output().unwrap().status.success();
+        self.resume();
+        has_moved
     }
 
     /// What the server logged.

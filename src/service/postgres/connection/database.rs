@@ -1,6 +1,6 @@
 //! Opens database sessions. If the URL lists several hosts, finds the one that accepts writes.
 
-use std::{fmt, pin::pin, sync::Arc, time::Duration};
+use std::{fmt, sync::Arc, time::Duration};
 
 use backon::{ConstantBuilder, Retryable};
 use tokio::{task::JoinSet, time::timeout};
@@ -16,9 +16,6 @@ use crate::service::error::{Error, ErrorKind, Result};
 
 /// If a host has not responded after this time, the next host is tried in parallel.
 const HEAD_START: Duration = Duration::from_secs(2);
-
-/// How often a task that waits for a turn shows that it is not stuck.
-const WAITING_HEARTBEAT: Duration = Duration::from_secs(10);
 
 /// A tiny `statement_timeout` on the role can cancel our first `set`, so the start is repeated.
 const OPEN_RETRIES: ConstantBuilder = ConstantBuilder::new()
@@ -74,13 +71,8 @@ impl Database {
 
     /// Waits for a turn on the server, and keeps the heartbeat going meanwhile.
     pub(crate) async fn wait_for_turn(&self, length: TurnLength) -> Result<Turn> {
-        let mut turn = pin!(self.turns().wait(length));
-        loop {
-            self.heartbeat.beat();
-            if let Ok(turn) = timeout(WAITING_HEARTBEAT, &mut turn).await {
-                return turn;
-            }
-        }
+        let turn = self.turns().wait(length);
+        self.heartbeat.keep_up_during(turn).await
     }
 
     /// Returns a short turn, if one is free.

@@ -3,7 +3,7 @@
 //! Some statements take minutes, so a second connection checks that the server is still executing a
 //! slow one. If the response was lost, inboxd terminates the backend to free its locks.
 
-use std::time::Duration;
+use std::{pin::pin, time::Duration};
 
 use chrono::{DateTime, Utc};
 use sqlx::{AssertSqlSafe, ConnectOptions};
@@ -40,6 +40,17 @@ impl Default for Heartbeat {
 impl Heartbeat {
     pub(crate) fn beat(&self) {
         self.0.send_replace(Instant::now());
+    }
+
+    /// Awaits something other than a statement, and shows meanwhile that the task is not stuck.
+    pub(crate) async fn keep_up_during<T>(&self, wait: impl Future<Output = T>) -> T {
+        let mut wait = pin!(wait);
+        loop {
+            self.beat();
+            if let Ok(output) = timeout(CHECK_INTERVAL, &mut wait).await {
+                return output;
+            }
+        }
     }
 
     pub(crate) fn age(&self) -> Duration {
@@ -85,15 +96,16 @@ impl Deadline<'_> {
 
     /// Returns once the backend is idle, gone or unreachable, so that no response will arrive.
     /// If [`Self::yields_to_migrations`] is set, each check also cancels the statement when a
-    /// migration waits for it.
+    /// migration waits for it, or when it waits for a page that an open cursor has pinned. A freeze
+    /// does that, and `lock_timeout` does not end such a wait.
     async fn wait_until_lost(&self) {
         let yield_or_check_activity = sql!(
-            "case when {yields} and exists (
+            "case when {yields} and (wait_event_type = 'BufferPin' or exists (
                select from pg_locks as waiting
                where not granted and mode in ('ShareLock', 'ShareRowExclusiveLock', 'ExclusiveLock',
                  'AccessExclusiveLock') and locktype = 'relation'
                  and pg_stat_activity.pid = any (pg_blocking_pids(waiting.pid))
-             ) then pg_cancel_backend(pid) else state not like 'idle%' end",
+             )) then pg_cancel_backend(pid) else state not like 'idle%' end",
             yields = self.yields_to_migrations
         );
 

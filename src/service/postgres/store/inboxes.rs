@@ -24,6 +24,14 @@ impl Row {
     }
 }
 
+/// A period in which every scheduled run has postponed the removals of an inbox for a standby.
+#[derive(Debug, Clone, Copy, Deserialize)]
+pub(crate) struct Postponement {
+    pub(crate) since: DateTime<Utc>,
+    /// Whether a second run has postponed removals since then.
+    pub(crate) is_repeated: bool,
+}
+
 pub(super) fn select_sql() -> Sql {
     sql!("select policy from inboxd.inboxes")
 }
@@ -40,8 +48,13 @@ pub(super) fn select_exact_times_sql() -> Sql {
 /// Returns the query for the time since which each inbox's removals have waited for a standby.
 pub(super) fn select_postponements_sql() -> Sql {
     sql!(
-        "select coalesce(json_object_agg(id, postponed_since), '{}') from inboxd.inboxes
-         where isfinite(postponed_since)"
+        r#"select coalesce(json_object_agg(id, json_build_object(
+           'since', postponed_since,
+           'is_repeated', exists (
+             select 1 from inboxd.runs
+             where started_at > postponed_since and steps @> '[{"outcome": "postponed"}]')
+         )), '{}')
+         from inboxd.inboxes where isfinite(postponed_since)"#
     )
 }
 

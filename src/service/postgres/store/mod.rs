@@ -23,7 +23,7 @@ use serde::de::DeserializeOwned;
 use serde_json::Value;
 use uuid::Uuid;
 
-use self::schema::ControlSchema;
+use self::{inboxes::Postponement, schema::ControlSchema};
 use super::{
     Event, OpenProblem, Part, Pause, Role, RunRecord, Script, Session, Sql, StepRecord, sql,
 };
@@ -41,6 +41,19 @@ pub(crate) struct Store<'a> {
 /// Opens the control schema, and executes statements in one transaction.
 pub(crate) async fn write(session: &mut Session, statements: Vec<Sql>) -> Result<()> {
     Store::open(session).await?.write(statements).await
+}
+
+/// Wraps a statement that only keeps a record, so that a full disk does not fail its transaction.
+/// That transaction may be how an operator frees the disk.
+pub(crate) fn unless_disk_is_full_sql(record: Sql) -> Sql {
+    sql!(
+        "do $body$ begin
+           {record};
+         exception when disk_full then
+           raise warning 'inboxd has skipped a record in its own tables: %', sqlerrm;
+         end $body$",
+        record
+    )
 }
 
 fn not_initialized(message: &str) -> Error {
@@ -127,7 +140,7 @@ impl<'a> Store<'a> {
     }
 
     /// Returns since when removals have been waiting for a standby, by the id of their inbox.
-    pub(crate) async fn postponements(&mut self) -> Result<HashMap<Uuid, DateTime<Utc>>> {
+    pub(crate) async fn postponements(&mut self) -> Result<HashMap<Uuid, Postponement>> {
         self.read_value(inboxes::select_postponements_sql()).await
     }
 

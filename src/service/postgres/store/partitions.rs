@@ -38,7 +38,7 @@ pub(crate) fn save_sql(inbox: &Inbox, now: DateTime<Utc>) -> Sql {
             name: day.name.clone(),
             table_oid: day.oid,
             range: day.range,
-            expiry: expiry(day, inbox.policy(), now),
+            expiry: expiry(day, inbox.removal_rules(), now),
             is_removing: day.is_removing(),
         })
         .collect();

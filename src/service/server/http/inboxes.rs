@@ -170,6 +170,23 @@ pub(super) async fn acknowledge_doubled(
     Ok(StatusCode::NO_CONTENT)
 }
 
+/// Ends the warning that a change of the policy lets more data go.
+#[utoipa::path(
+    post, path = "/v1/inboxes/{name}/policy/acknowledge", params(("name" = String, Path)),
+    request_body = Reason, responses((status = 204))
+)]
+pub(super) async fn acknowledge_policy(
+    database: Authorized,
+    Path(name): Path<QualifiedName>,
+    Body(body): Body<Reason>,
+) -> ApiResult<StatusCode> {
+    let context = database.command_context(Some(name), body.reason);
+    database
+        .execute_and_refresh(acknowledge::policy_change(&context))
+        .await?;
+    Ok(StatusCode::NO_CONTENT)
+}
+
 /// Ends the warning about a publication, by confirming that its readers ignore the inbox.
 #[utoipa::path(
     post, path = "/v1/inboxes/{name}/publications/{publication}/acknowledge",

@@ -62,6 +62,7 @@ fn api_routes() -> OpenApiRouter {
         .routes(routes!(inboxes::change_policy))
         .routes(routes!(inboxes::acknowledge_day))
         .routes(routes!(inboxes::acknowledge_doubled))
+        .routes(routes!(inboxes::acknowledge_policy))
         .routes(routes!(inboxes::acknowledge_publication))
         .routes(routes!(runs::repair))
         .routes(routes!(runs::events))

@@ -8,7 +8,9 @@ use crate::service::{
     format,
     inbox::Inbox,
     postgres::{
-        Event, EventKind, History, Level, Properties, Session, Sql, WaitsFor, scan_limit, sql,
+        Event, EventKind, History, Level, Properties, Session, Sql, WaitsFor,
+        guard::{Guard, writers},
+        scan_limit, sql,
         store::{self, doubled},
     },
 };
@@ -22,6 +24,13 @@ pub(crate) const PROPERTIES: Properties = Properties {
 };
 
 pub(crate) async fn apply(session: &mut Session, inbox: &Inbox) -> Result<()> {
+    // The count must see the rows of all transactions that wrote during the exposure. The build of
+    // the filter waits for them, but it may have failed.
+    let mut guard = Guard::load(session, inbox.name()).await?;
+    if guard.state.filter.is_none() {
+        writers::wait_for_writers(session, &mut guard).await?;
+    }
+
     let query = sql!(
         "select to_json(count(*)) from ({messages}) as doubled",
         messages = doubled_messages_sql(inbox)

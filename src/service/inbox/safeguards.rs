@@ -1,0 +1,168 @@
+//! The settings that protect data from removal, and the comparison of them with a policy.
+//!
+//! The stored policy can keep less than the operator has in mind: less than the configuration of
+//! this process, or less than before a recent change. Both cases are described by [`Safeguards`].
+
+use std::time::Duration;
+
+use chrono::{DateTime, Utc};
+use serde::{Deserialize, Serialize};
+
+use super::{OnExpiry, Partition, Policy, Settings, StoredPolicy};
+use crate::service::duration;
+
+/// Values for the four settings that decide what is removed. A missing one protects nothing.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Deserialize, Serialize)]
+#[serde(default)]
+pub(crate) struct Safeguards {
+    /// The stored name is that of version 0.5.
+    #[serde(rename = "from", with = "duration")]
+    pub(crate) retention: Option<Duration>,
+    #[serde(with = "duration", skip_serializing_if = "Option::is_none")]
+    pub(crate) removal_delay: Option<Duration>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) keep_while: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) on_expiry: Option<OnExpiry>,
+}
+
+impl Safeguards {
+    pub(crate) fn of_settings(settings: &Settings) -> Self {
+        Self {
+            retention: settings.retention,
+            removal_delay: settings.removal_delay,
+            keep_while: settings.condition().map(String::from),
+            on_expiry: settings.on_expiry,
+        }
+    }
+
+    pub(crate) fn of_policy(policy: &Policy) -> Self {
+        Self {
+            retention: policy.retention,
+            removal_delay: Some(policy.removal_delay),
+            keep_while: policy.keep_while.clone(),
+            on_expiry: Some(policy.on_expiry),
+        }
+    }
+
+    /// The values of the `old` policy that keep more than those of the `new` one. A shorter removal
+    /// delay does not count: it has to take effect at once, so that it can free a full disk.
+    pub(crate) fn given_up(old: &Policy, new: &Policy) -> Self {
+        Self {
+            removal_delay: None,
+            ..Self::of_policy(old).beyond(new)
+        }
+    }
+
+    /// Returns only the values that keep more than the policy does. Two conditions cannot be
+    /// compared, so a `keep_while` keeps more whenever it differs from the policy's.
+    pub(crate) fn beyond(&self, policy: &Policy) -> Self {
+        // Without a retention, the policy removes nothing.
+        let Some(retention) = policy.retention else {
+            return Self::default();
+        };
+        let has_other_condition = self.keep_while != policy.keep_while;
+        Self {
+            retention: self.retention.filter(|own| *own > retention),
+            removal_delay: self.removal_delay.filter(|own| *own > policy.removal_delay),
+            keep_while: self.keep_while.clone().filter(|_| has_other_condition),
+            on_expiry: self
+                .on_expiry
+                .filter(|own| *own == OnExpiry::Keep && policy.on_expiry == OnExpiry::Drop),
+        }
+    }
+
+    /// Fills each missing value from `fallback`.
+    pub(super) fn or(self, fallback: Self) -> Self {
+        Self {
+            retention: self.retention.or(fallback.retention),
+            removal_delay: self.removal_delay.or(fallback.removal_delay),
+            keep_while: self.keep_while.or(fallback.keep_while),
+            on_expiry: self.on_expiry.or(fallback.on_expiry),
+        }
+    }
+
+    pub(crate) fn is_empty(&self) -> bool {
+        *self == Self::default()
+    }
+}
+
+/// When and how this process removes the partitions of an inbox.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct RemovalRules {
+    /// `None` if nothing expires.
+    pub(crate) retention: Option<Duration>,
+    pub(crate) delay: Duration,
+    pub(crate) on_expiry: OnExpiry,
+    /// When a change of the policy last restarted the removal delay.
+    pub(crate) restarted_at: Option<DateTime<Utc>>,
+}
+
+impl RemovalRules {
+    /// Takes each setting from the stored policy or from the configuration, whichever keeps more.
+    /// Only the stored `keep_while` can be evaluated, so nothing expires if the configured one
+    /// differs from it.
+    pub(crate) fn new(stored: &StoredPolicy, configured: &Safeguards) -> Self {
+        let policy = &stored.policy;
+        let more = configured.beyond(policy);
+        let retention = match more.keep_while {
+            Some(_) => None,
+            None => more.retention.or(policy.retention),
+        };
+        Self {
+            retention,
+            delay: more.removal_delay.unwrap_or(policy.removal_delay),
+            on_expiry: more.on_expiry.unwrap_or(policy.on_expiry),
+            restarted_at: stored.loosening.as_ref().map(|loosening| loosening.at),
+        }
+    }
+
+    /// When a partition expires. `None` if it can still get rows, or if nothing expires.
+    pub(crate) fn expires_at(&self, partition: &Partition) -> Option<DateTime<Utc>> {
+        Some(partition.retained_from? + self.retention?)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::service::example::*;
+
+    #[test]
+    fn each_removal_rule_comes_from_the_side_that_keeps_more() {
+        let mut stored = stored_policy();
+        stored.policy.keep_while = Some("open".into());
+        let rules = |configured: &Safeguards| {
+            let rules = RemovalRules::new(&stored, configured);
+            (rules.retention, rules.delay, rules.on_expiry)
+        };
+        let as_stored = (Some(3 * DAY), DAY, OnExpiry::Drop);
+        cases! {
+            given configured = Safeguards::default();
+            check rules(&configured);
+
+            unchanged() => as_stored;
+            configured.retention = Some(2 * DAY) => as_stored;
+            configured.retention = Some(4 * DAY) => (Some(4 * DAY), DAY, OnExpiry::Drop);
+            configured.removal_delay = Some(HOUR) => as_stored;
+            configured.removal_delay = Some(2 * DAY) => (Some(3 * DAY), 2 * DAY, OnExpiry::Drop);
+            configured.on_expiry = Some(OnExpiry::Keep) => (Some(3 * DAY), DAY, OnExpiry::Keep);
+            configured.keep_while = Some("open".into()) => as_stored;
+            configured.keep_while = Some("open or failed".into()) => (None, DAY, OnExpiry::Drop);
+        }
+    }
+
+    #[test]
+    fn a_configuration_never_makes_a_policy_remove_more() {
+        let configured = Safeguards {
+            retention: Some(DAY),
+            on_expiry: Some(OnExpiry::Drop),
+            ..Safeguards::default()
+        };
+        let mut stored = stored_policy();
+        stored.policy.on_expiry = OnExpiry::Keep;
+        assert!(configured.beyond(&stored.policy).is_empty());
+        stored.policy.retention = None;
+        assert_eq!(RemovalRules::new(&stored, &configured).retention, None);
+    }
+}
