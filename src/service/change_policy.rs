@@ -61,7 +61,7 @@ pub(crate) fn preview(inbox: &Inbox, settings: &Settings, now: DateTime<Utc>) ->
     if inbox.parent.has_unreadable_policy() {
         return changed;
     }
-    changed.apply_settings(settings, now);
+    changed.change_policy(settings, now);
     // The observation has advanced `removed_until` over the days that the old retention was about
     // to remove. A new retention may keep them, so go back to the stored value.
     if let Some(stored) = inbox.parent.stored_policy() {

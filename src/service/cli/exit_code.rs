@@ -26,12 +26,11 @@ pub(super) fn of_status(status: Status) -> u8 {
     }
 }
 
-/// `inboxd run` fails if a policy or the run's records were not stored, the health status is
-/// failing, or an inbox lacks a partition for today or tomorrow.
+/// `inboxd run` fails if a policy was not stored, the health status is failing, or an inbox lacks a
+/// partition for today or tomorrow.
 pub(super) fn of_run(run: &RunRecord, snapshot: &Snapshot) -> u8 {
     let has_unstored_policy = failed_steps(run).any(|step| step.action == Action::StorePolicy);
-    let has_failed = has_unstored_policy || run.error.is_some();
-    if has_failed || snapshot.status == Status::Failing || lacks_tomorrow(snapshot) {
+    if has_unstored_policy || snapshot.status == Status::Failing || lacks_tomorrow(snapshot) {
         ERROR
     } else {
         SUCCESS

@@ -2,11 +2,12 @@
 
 use serde::Serialize;
 
+use crate::clock;
 use crate::service::{
     change_policy,
     error::{Error, Result},
     format,
-    inbox::{Inbox, InvalidSetting, PartitionBy, Policy, QualifiedName, Safeguards, Settings},
+    inbox::{Inbox, InvalidSetting, PartitionBy, Policy, QualifiedName, Settings},
     postgres::Session,
     run::Context,
 };
@@ -29,16 +30,17 @@ pub(crate) struct InboxPolicy {
 }
 
 impl InboxPolicy {
-    /// Describes `policy`, which is the policy after the command. `inbox` still has the old one.
-    fn new(context: &Context, inbox: &Inbox, policy: Policy, change: Option<String>) -> Self {
+    /// Describes a policy that the command has not changed.
+    fn new(context: &Context, inbox: &Inbox) -> Self {
+        let policy = inbox.policy().clone();
         let configured = context.scope.settings_for(inbox.name());
         Self {
             inbox: inbox.name().clone(),
             partition_by: inbox.partition_by,
             pending_change: configured.apply_to(&policy).differences_from(&policy),
-            is_loosened: !Safeguards::given_up(inbox.policy(), &policy).is_empty(),
+            is_loosened: false,
             policy,
-            change,
+            change: None,
         }
     }
 }
@@ -49,10 +51,7 @@ pub(crate) async fn show(context: &Context) -> Result<Vec<InboxPolicy>> {
     let inboxes = readable_inboxes(&mut session, context).await?;
     let policies = inboxes
         .iter()
-        .map(|inbox| {
-            let no_change = None;
-            InboxPolicy::new(context, inbox, inbox.policy().clone(), no_change)
-        })
+        .map(|inbox| InboxPolicy::new(context, inbox))
         .collect();
     Ok(policies)
 }
@@ -120,6 +119,11 @@ async fn change_inbox(
     settings: &Settings,
 ) -> Result<InboxPolicy> {
     let change = change_policy::change(session, inbox, settings, &context.audit).await?;
-    let policy = settings.apply_to(inbox.policy());
-    Ok(InboxPolicy::new(context, inbox, policy, change))
+    let changed = change_policy::preview(inbox, settings, clock::now());
+    let has_restarted_delay = changed.stored.loosening != inbox.stored.loosening;
+    Ok(InboxPolicy {
+        is_loosened: has_restarted_delay && !changed.safeguards_given_up().is_empty(),
+        change,
+        ..InboxPolicy::new(context, &changed)
+    })
 }

@@ -76,13 +76,13 @@ pub(crate) fn failed_start_problem(error: &Error) -> Problem {
         .remedy(remedy_for(error))
 }
 
-/// Reports that runs do their work, but cannot write their row in `inboxd.runs`.
+/// Reports that a run has begun, but could not write its result to `inboxd.runs`.
 pub(crate) fn unrecorded_runs_problem(error: &Error) -> Problem {
     Problem::warning(
         ProblemKind::RunFailed,
         "Maintenance runs cannot be recorded",
     )
-    .detail("Expired partitions are still removed, but the history does not show it.")
+    .detail("The history does not show what the last run has done.")
     .caused_by(error)
     .remedy(remedy_for(error))
 }

@@ -73,10 +73,10 @@ impl PartitionState {
             Self::Today
         } else if !partition.range.ends_by(now) {
             Self::Ahead
-        } else if inbox.policy().retains(partition, now) {
-            Self::Past
-        } else {
+        } else if inbox.removal_rules().has_expired(partition, now) {
             Self::Expiring
+        } else {
+            Self::Past
         }
     }
 }

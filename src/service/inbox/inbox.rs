@@ -104,9 +104,9 @@ impl Inbox {
 
     /// Applies settings to the policy, in memory. If that lets more data go, it records the change,
     /// which restarts the removal delay and causes a warning.
-    pub(crate) fn apply_settings(&mut self, settings: &Settings, now: DateTime<Utc>) {
+    pub(crate) fn change_policy(&mut self, settings: &Settings, now: DateTime<Utc>) {
         let changed = settings.apply_to(self.policy());
-        let given_up = Safeguards::given_up(self.policy(), &changed);
+        let given_up = Safeguards::lost_by_change(self.policy(), &changed);
         if !given_up.is_empty() {
             self.stored.loosening = Some(Loosening {
                 // While an earlier change is still a warning, compare with the values before it.
@@ -134,7 +134,9 @@ impl Inbox {
     }
 
     fn count_partitions_begun_by(&self, instant: DateTime<Utc>) -> usize {
-        self.attached()
+        self.partitions
+            .iter()
+            .filter(|partition| partition.stage != Stage::Gone)
             .filter(|partition| partition.range.from <= Bound::At(instant))
             .count()
     }
@@ -372,7 +374,7 @@ mod tests {
             retention: Some(days * DAY),
             ..Settings::default()
         };
-        inbox.apply_settings(&settings, at(22, 12));
+        inbox.change_policy(&settings, at(22, 12));
     }
 
     #[test]
@@ -400,7 +402,7 @@ mod tests {
             let mut inbox = Facts::guarded().inbox();
             inbox.stored.policy.keep_while = Some("open".into());
             inbox.stored.policy.on_expiry = OnExpiry::Keep;
-            inbox.apply_settings(settings, at(22, 12));
+            inbox.change_policy(settings, at(22, 12));
             inbox.removal_rules().restarted_at.is_some()
         };
         cases! {

@@ -47,7 +47,7 @@ impl Safeguards {
 
     /// The values of the `old` policy that keep more than those of the `new` one. A shorter removal
     /// delay does not count: it has to take effect at once, so that it can free a full disk.
-    pub(crate) fn given_up(old: &Policy, new: &Policy) -> Self {
+    pub(super) fn lost_by_change(old: &Policy, new: &Policy) -> Self {
         Self {
             removal_delay: None,
             ..Self::of_policy(old).beyond(new)
@@ -120,6 +120,10 @@ impl RemovalRules {
     /// When a partition expires. `None` if it can still get rows, or if nothing expires.
     pub(crate) fn expires_at(&self, partition: &Partition) -> Option<DateTime<Utc>> {
         Some(partition.retained_from? + self.retention?)
+    }
+
+    pub(crate) fn has_expired(&self, partition: &Partition, now: DateTime<Utc>) -> bool {
+        self.expires_at(partition).is_some_and(|end| end <= now)
     }
 }
 

@@ -45,7 +45,7 @@ pub(crate) struct Loosening {
     #[serde(flatten)]
     pub(crate) former: Safeguards,
     pub(crate) at: DateTime<Utc>,
-    /// How many partitions had begun at that time. If fewer of them are attached now, the first
+    /// How many partitions had begun at that time. If fewer of them exist now, the first
     /// removal has happened. `None` once an operator has acknowledged the change.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) partitions: Option<usize>,

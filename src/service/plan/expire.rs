@@ -80,17 +80,26 @@ fn is_removal_due(partition: &Partition, inbox: &Inbox, now: DateTime<Utc>) -> b
 ///
 /// The gap between two runs counts for at most half of `removal_delay`. So at least three runs must
 /// find a partition expired, and one wrong clock or restored backup cannot drop it.
-/// The time before a change of the policy that lets more data go does not count.
+/// After a change of the policy that lets more data go, the count begins again.
 pub(crate) fn expiry(
     partition: &Partition,
     rules: RemovalRules,
     now: DateTime<Utc>,
 ) -> Option<Expiry> {
-    if now < rules.expires_at(partition)? || partition.is_held() {
+    if !rules.has_expired(partition, now) || partition.is_held() {
         return None;
     }
 
-    let mut lasted = match partition.expiry {
+    // A restart that a wrong clock has dated in the future must not stop removals until then.
+    let restart = rules.restarted_at.filter(|at| *at <= now);
+    let began_after_restart = |before: &Expiry| {
+        restart.is_none_or(|at| {
+            (before.last_seen - at)
+                .to_std()
+                .is_ok_and(|since| since >= before.lasted)
+        })
+    };
+    let lasted = match partition.expiry.filter(began_after_restart) {
         Some(before) => {
             // If the clock has gone back, the gap is negative and counts as zero.
             let gap = (now - before.last_seen).to_std().unwrap_or_default();
@@ -100,10 +109,6 @@ pub(crate) fn expiry(
         }
         None => Duration::ZERO,
     };
-    if let Some(restart) = rules.restarted_at {
-        // With `abs`, a restart that a wrong clock has dated years ahead does not stop removals.
-        lasted = lasted.min((now - restart).abs().to_std().unwrap_or_default());
-    }
     Some(Expiry {
         lasted,
         last_seen: now,
@@ -206,7 +211,11 @@ mod tests {
             { record(&mut facts, HOUR, at(22, 1)); facts.conditions.now = at(28, 0) }
                 => Some(at(28, 11));
             { record(&mut facts, 99 * HOUR, at(22, 10)); loosen(&mut facts, at(22, 9)) }
+                => Some(at(23, 12));
+            { record(&mut facts, HOUR, at(22, 10)); loosen(&mut facts, at(22, 9)) }
                 => Some(at(23, 9));
+            { record(&mut facts, 99 * HOUR, at(22, 1)); loosen(&mut facts, at(22, 2)) }
+                => Some(at(23, 12));
             facts.hold(18) => None;
             facts.day(18).comment = None => None;
             facts.function("guard").comment = None => None;

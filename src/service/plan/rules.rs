@@ -70,7 +70,7 @@ pub(crate) fn plan(inbox: &Inbox, conditions: Conditions) -> Vec<Step> {
 /// 1. Storing a policy that was lost or changed.
 /// 2. Undoing an unfinished removal.
 /// 3. Building a filter that an operator has asked for, and removing those that its steps replace.
-/// 4. Counting doubled messages.
+/// 4. Counting doubled messages, if the filter is complete or an operator has asked for one.
 fn plan_during_pause(inbox: &Inbox, conditions: Conditions) -> Vec<Step> {
     let mut steps = Vec::new();
 

@@ -10,6 +10,7 @@ use std::{
     time::Duration,
 };
 
+use chrono::{DateTime, Utc};
 use tokio::time::{Instant, sleep};
 
 use super::{Database, Role, Session, sql};
@@ -27,7 +28,9 @@ const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// The result of the last wait on a server. A run holds this lock for as long as it waits.
 type LastReport = Arc<tokio::sync::Mutex<Option<Report>>>;
 
-static SERVERS: Mutex<BTreeMap<String, LastReport>> = Mutex::new(BTreeMap::new());
+/// The servers by the time of their start. Their address would not do, because all servers behind
+/// one pooler have the same.
+static SERVERS: Mutex<BTreeMap<DateTime<Utc>, LastReport>> = Mutex::new(BTreeMap::new());
 
 /// The result of a wait for the standbys.
 #[derive(Clone, Copy)]
@@ -41,9 +44,12 @@ pub(crate) struct Report {
 ///
 /// All runs on a server share one wait, and so one connection, which needs no turn. A run that
 /// arrives during a wait gets the result of that wait.
-pub(crate) async fn wait_until_idle(database: &Database) -> Result<Report> {
+pub(crate) async fn wait_until_idle(
+    database: &Database,
+    server_started_at: DateTime<Utc>,
+) -> Result<Report> {
     let asked_at = Instant::now();
-    let last_report = last_report_of(database.server().unwrap_or_default());
+    let last_report = last_report_of(server_started_at);
     let mut last_report = database.heartbeat.keep_up_during(last_report.lock()).await;
     if let Some(report) = *last_report
         && report.at >= asked_at
@@ -60,9 +66,9 @@ pub(crate) async fn wait_until_idle(database: &Database) -> Result<Report> {
     Ok(report)
 }
 
-fn last_report_of(server: String) -> LastReport {
+fn last_report_of(server_started_at: DateTime<Utc>) -> LastReport {
     let mut servers = SERVERS.lock().unwrap_or_else(PoisonError::into_inner);
-    Arc::clone(servers.entry(server).or_default())
+    Arc::clone(servers.entry(server_started_at).or_default())
 }
 
 async fn poll_until_idle(session: &mut Session) -> Result<bool> {

@@ -92,6 +92,11 @@ impl Context {
         }
     }
 
+    /// Whether the inbox was seen exposed, and no run has stored yet that a count is due.
+    pub(super) fn is_uncounted(&self, inbox: &Inbox) -> bool {
+        self.memory().uncounted.contains(&inbox.stored.id)
+    }
+
     /// The statement that records a command in the history, with its author and reason.
     pub(crate) fn event_sql(&self, inbox: Option<&QualifiedName>, description: String) -> Sql {
         let event = Event::new(EventKind::Command, inbox, description).by(&self.audit);

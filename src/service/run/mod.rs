@@ -5,6 +5,7 @@ pub(crate) mod backoff;
 pub(crate) mod command;
 mod context;
 pub(crate) mod control_schema;
+mod journal;
 mod observe;
 mod passes;
 pub(crate) mod record;

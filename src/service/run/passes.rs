@@ -4,8 +4,6 @@
 //! A run begins in a short turn on its server. If it needs a long turn and none is free, it does
 //! its other steps, disconnects, and goes on once it has one. It also disconnects while it waits
 //! for the standbys.
-//!
-//! A run goes on if it cannot keep its records, because a removal may be what frees the disk.
 
 use std::{
     collections::HashSet,
@@ -17,7 +15,8 @@ use tokio::time::timeout;
 
 use super::{
     Context, Observation, apply_settings, backoff, control_schema,
-    record::{self, DoneStep},
+    journal::{Journal, error_unless_unreachable},
+    record,
     standbys::{self, Decision, Standbys},
 };
 use crate::service::{
@@ -25,12 +24,9 @@ use crate::service::{
     inbox::{Inbox, Settings},
     plan::{self, Action, Phase, Step},
     postgres::{
-        Event, History, Properties, RunRecord, Session, StepRecord, Store, TurnLength,
-        advisory_locks, catalog, steps,
-        store::{
-            self,
-            runs::{Retry, StepOutcome},
-        },
+        History, Properties, RunRecord, Session, StepRecord, Store, TurnLength, advisory_locks,
+        catalog, steps,
+        store::runs::{Retry, StepOutcome},
     },
 };
 
@@ -60,31 +56,25 @@ impl StartedBy {
         matches!(self, Self::Operator | Self::Repair)
     }
 
-    fn waits_for_standbys(self) -> bool {
+    /// Whether the run may spend time on waiting for the standbys.
+    fn may_wait(self) -> bool {
         matches!(self, Self::Schedule | Self::Operator)
     }
 }
 
 /// A maintenance run that has begun. [`Run::finish`] does the work.
 pub(crate) struct Run {
-    /// The id of its row in `inboxd.runs`, or why that row could not be inserted yet.
-    pub(crate) id: Result<i64>,
+    journal: Journal,
     context: Context,
     session: Session,
     started_by: StartedBy,
     /// Each step of this run so far, with its outcome.
     steps: Vec<StepRecord>,
-    /// The steps that have succeeded, for the run's event in the history.
-    done: Vec<DoneStep>,
     steps_of_last_run: Vec<StepRecord>,
     /// Whether some work was put off in this turn, because no long turn was free.
     needs_long_turn: bool,
-    /// Whether some removals were put off in this turn, until the run has waited for the standbys.
-    needs_standbys: bool,
     standbys: Standbys,
-    /// The events that could not be written yet. The end of the run tries again.
-    unwritten_events: Vec<Event>,
-    /// Why the last observation could not be stored.
+    /// Why the last observation could not be stored. The run goes on, and ends with this error.
     store_error: Option<Error>,
     show_progress: fn(&str),
 }
@@ -93,7 +83,7 @@ pub(crate) struct Run {
 pub(crate) async fn run(context: &Context) -> Result<RunRecord> {
     let session = context.database.connect().await?;
     let run = Run::begin(context, session, StartedBy::Operator).await?;
-    run.finish().await
+    fail_with_its_error(run.finish().await?)
 }
 
 /// Applies the steps that are due as [`run`] does, but stores none of this process's settings.
@@ -105,7 +95,14 @@ pub(crate) async fn run_after_repair(
     let session = context.database.connect().await?;
     let mut run = Run::begin(context, session, StartedBy::Repair).await?;
     run.show_progress = show_progress;
-    run.finish().await
+    fail_with_its_error(run.finish().await?)
+}
+
+fn fail_with_its_error(mut record: RunRecord) -> Result<RunRecord> {
+    match record.error.take() {
+        Some(error) => Err(error),
+        None => Ok(record),
+    }
 }
 
 impl Run {
@@ -117,75 +114,60 @@ impl Run {
         started_by: StartedBy,
     ) -> Result<Self> {
         control_schema::restore(&mut session, &context.stop).await?;
-        let id = match Store::open(&mut session).await?.begin_run().await {
-            Err(error) if error.kind == ErrorKind::Unreachable || session.backend.is_read_only => {
-                return Err(error);
-            }
-            id => id,
-        };
+        let journal = Journal::begin(&mut session, context.audit.clone()).await?;
         Ok(Self {
-            id,
+            journal,
             context: context.clone(),
             session,
             steps: Vec::new(),
             started_by,
-            done: Vec::new(),
             steps_of_last_run: Vec::new(),
             needs_long_turn: false,
-            needs_standbys: false,
             standbys: Standbys::default(),
-            unwritten_events: Vec::new(),
             store_error: None,
             show_progress: log_progress,
         })
     }
 
-    /// Applies the due steps and records the run. A failed step is recorded, not returned as `Err`.
+    /// The id of the run's row in `inboxd.runs`, or why that row could not be inserted yet.
+    pub(crate) fn id(&self) -> Result<i64> {
+        self.journal.id.clone()
+    }
+
+    /// Applies the due steps and records the run. The record has the failed steps and the run's own
+    /// error. `Err` means that the run could not be recorded.
     pub(crate) async fn finish(mut self) -> Result<RunRecord> {
-        match self.work_in_turns().await {
-            Ok(()) => {
-                let error = self.store_error.take();
-                let recorded = self.record_end(error).await;
-                recorded.map_err(|error| error.context(record::failure_to_record(&self.done)))
-            }
-            Err(error) => {
-                if let Err(record_error) = self.record_failure(&error).await {
-                    tracing::debug!(error = %record_error, "could not record the failed run");
-                }
-                Err(error)
-            }
-        }
+        let worked = self.work_in_turns().await;
+        merge_filter_builds(&mut self.steps);
+        let Err(error) = worked else {
+            let error = self.store_error;
+            return self
+                .journal
+                .finish(&mut self.session, &self.steps, error)
+                .await;
+        };
+
+        self.record_failure(&error).await.map_err(|record_error| {
+            tracing::debug!(error = %record_error, "could not record the failed run");
+            error
+        })
     }
 
     /// Records the error that ended the run. It connects again, because the error may have broken
     /// the session.
     async fn record_failure(&mut self, error: &Error) -> Result<RunRecord> {
         self.session.close();
-        self.session = self.context.database.connect().await?;
-        self.record_end(Some(error.clone())).await
-    }
-
-    /// Writes the run's row and its remaining events. If the events cannot be written, that becomes
-    /// the run's error, unless it has one already.
-    async fn record_end(&mut self, error: Option<Error>) -> Result<RunRecord> {
-        let id = match self.id {
-            Ok(id) => id,
-            Err(_) => Store::open(&mut self.session).await?.begin_run().await?,
-        };
-        self.id = Ok(id);
-
-        self.unwritten_events
-            .extend(record::run_event(id, &self.done));
-        let error = error.or(self.write_events().await.err());
-        merge_filter_builds(&mut self.steps);
-        let mut store = Store::open(&mut self.session).await?;
-        store.finish_run(id, &self.steps, error.as_ref()).await
+        let mut session = self.context.database.connect().await?;
+        let error = Some(error.clone());
+        self.journal.finish(&mut session, &self.steps, error).await
     }
 
     /// Does the run's work, and continues in further turns while some of it has been put off.
     async fn work_in_turns(&mut self) -> Result<()> {
         self.work_in_turn().await?;
-        while (self.needs_long_turn || self.needs_standbys) && !self.context.stop.is_cancelled() {
+        while (self.needs_long_turn || self.standbys.is_wait_due())
+            && !self.context.stop.is_cancelled()
+        {
             self.wait_for_next_turn().await?;
             self.work_in_turn().await?;
         }
@@ -209,7 +191,6 @@ impl Run {
             waited?;
         }
         self.needs_long_turn = false;
-        self.needs_standbys = false;
 
         // After the timeout a repair may be due. After a stop, the run must record its end.
         let turn = match long_turn {
@@ -298,10 +279,7 @@ impl Run {
         let records = apply_settings::apply(&mut self.session, &self.context, &inboxes).await?;
         for record in &records {
             if record.error().is_none() {
-                self.done.push(DoneStep {
-                    step: record.step.clone(),
-                    history: History::Policy,
-                });
+                self.journal.note_success(&record.step, History::Policy);
             }
         }
         self.steps.extend(records);
@@ -314,7 +292,8 @@ impl Run {
     /// 2. A step that waits for the schedule, in a run that the service has started outside it.
     /// 3. A removal that has to wait for a standby, or of a table that this run has attached.
     /// 4. A count or a freeze after a step of a filter, whose next step would be more urgent.
-    /// 5. A step that can take long, until the run has a long turn.
+    /// 5. Any step but a removal, if it could end an exposure whose count is not stored as due.
+    /// 6. A step that can take long, until the run has a long turn.
     async fn make_pass(&mut self, observation: &Observation) -> Result<()> {
         let mut has_built_filter = false;
         for (inbox, step) in due_steps(observation) {
@@ -334,6 +313,10 @@ impl Run {
             if step.phase > Phase::RemoveFilter && has_built_filter {
                 continue;
             }
+            let is_count_unstored = self.store_error.is_some() && self.context.is_uncounted(inbox);
+            if is_count_unstored && !step.phase.removes() {
+                continue;
+            }
             if can_take_long(&step, inbox) && !self.try_long_turn() {
                 continue;
             }
@@ -345,7 +328,7 @@ impl Run {
     }
 
     fn may_remove(&self, removal: &Step, inbox: &Inbox, observation: &Observation) -> bool {
-        if self.has_attached_table_of(removal) {
+        if self.journal.has_attached_table_of(removal) {
             return false;
         }
         match self.standbys.decide(observation, inbox) {
@@ -364,7 +347,8 @@ impl Run {
     /// for the standbys now, when no other step has to wait with it, or records the postponement.
     async fn account_for_removals(&mut self, observation: &Observation) -> Result<()> {
         let mut removals = due_steps(observation);
-        removals.retain(|(_, step)| step.phase.removes() && !self.has_attached_table_of(step));
+        removals
+            .retain(|(_, step)| step.phase.removes() && !self.journal.has_attached_table_of(step));
 
         // The inboxes whose time of waiting keeps counting after this run.
         let mut waiting = HashSet::new();
@@ -372,10 +356,10 @@ impl Run {
             let error = find_failure(&self.steps, &step).and_then(StepRecord::error);
             let has_met_lock = error.is_some_and(|error| error.kind == ErrorKind::Busy);
             match self.standbys.decide(observation, inbox) {
-                Decision::Wait if !self.started_by.waits_for_standbys() => {
+                Decision::Wait if !self.started_by.may_wait() => {
                     self.carry_over_last_failure(&step);
                 }
-                Decision::Wait => self.needs_standbys |= error.is_none(),
+                Decision::Wait if error.is_none() => self.standbys.plan_wait(observation),
                 Decision::Postpone => {
                     waiting.insert(inbox.stored.id);
                     self.record_postponed(step);
@@ -384,22 +368,14 @@ impl Run {
                 Decision::Force if has_met_lock => {
                     waiting.insert(inbox.stored.id);
                 }
-                Decision::Force | Decision::Remove => {}
+                Decision::Wait | Decision::Force | Decision::Remove => {}
             }
         }
 
-        if self.needs_standbys || !self.started_by.waits_for_standbys() {
+        if self.standbys.is_wait_due() || !self.started_by.may_wait() {
             return Ok(());
         }
         standbys::store_postponements(&mut self.session, observation, &waiting).await
-    }
-
-    /// Whether this run has created or attached the table that `removal` would remove.
-    fn has_attached_table_of(&self, removal: &Step) -> bool {
-        self.done.iter().any(|DoneStep { step, .. }| {
-            matches!(step.action, Action::Create(_) | Action::Attach(_))
-                && step.table() == removal.table()
-        })
     }
 
     /// Records a removal as postponed. An earlier failure is recorded instead if there is one, so
@@ -451,7 +427,10 @@ impl Run {
         let mut retry = None;
         let outcome = match steps::apply(&mut self.session, &step.action, inbox).await {
             Ok(()) => {
-                self.record_success(&step, properties.history).await?;
+                tracing::debug!(reason = step.reason, "{step}");
+                self.journal
+                    .record_success(&mut self.session, &step, properties.history)
+                    .await?;
                 StepOutcome::Done
             }
             Err(error) if error.kind == ErrorKind::Unreachable => return Err(error.context(step)),
@@ -483,42 +462,6 @@ impl Run {
         let last_run = &self.steps_of_last_run;
         let retry = backoff::retry_after_failure(step, properties, error, took, last_run, now);
         Ok(retry)
-    }
-
-    async fn record_success(&mut self, step: &Step, history: History) -> Result<()> {
-        tracing::debug!(reason = step.reason, "{step}");
-        if let Some(event) = record::step_event(step, history) {
-            self.unwritten_events.push(event);
-            error_unless_unreachable(self.write_events().await)?;
-        }
-        self.done.push(DoneStep {
-            step: step.clone(),
-            history,
-        });
-        Ok(())
-    }
-
-    async fn write_events(&mut self) -> Result<()> {
-        if self.unwritten_events.is_empty() {
-            return Ok(());
-        }
-        let mut statements = Vec::new();
-        for event in &self.unwritten_events {
-            let mut event = event.clone().by(&self.context.audit);
-            event.run = self.id.as_ref().ok().copied();
-            statements.push(event.insert_sql());
-        }
-        store::write(&mut self.session, statements).await?;
-        self.unwritten_events.clear();
-        Ok(())
-    }
-}
-
-/// Returns the error of a write that the run can do without. Only a lost connection ends the run.
-fn error_unless_unreachable(written: Result<()>) -> Result<Option<Error>> {
-    match written {
-        Err(error) if error.kind == ErrorKind::Unreachable => Err(error),
-        written => Ok(written.err()),
     }
 }
 

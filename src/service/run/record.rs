@@ -46,16 +46,8 @@ pub(super) fn run_event(id: i64, done: &[DoneStep]) -> Option<Event> {
     Some(event)
 }
 
-/// The context for the error of a run that cannot be recorded. It says what the run has done.
-pub(super) fn failure_to_record(done: &[DoneStep]) -> String {
-    match summarize(done) {
-        Some(summary) => format!("the run has {summary}, but cannot be recorded"),
-        None => "the run cannot be recorded".into(),
-    }
-}
-
 /// Groups the tables by verb, as in `created a and b; dropped c`. `None` if no step has a verb.
-fn summarize(done: &[DoneStep]) -> Option<String> {
+pub(super) fn summarize(done: &[DoneStep]) -> Option<String> {
     let mut tables_by_verb: Vec<(&str, Vec<&String>)> = Vec::new();
     for DoneStep { step, history } in done {
         let History::Summary(verb) = history else {
@@ -120,12 +112,10 @@ async fn request_doubled_counts(
     observation: &Observation,
 ) -> Result<()> {
     for inbox in &observation.inboxes {
-        let id = inbox.stored.id;
         // The id is removed only after the write, so that a failed write is repeated.
-        let is_uncounted = context.memory().uncounted.contains(&id);
-        if is_uncounted {
+        if context.is_uncounted(inbox) {
             store::write(session, vec![doubled::request_count_sql(inbox)]).await?;
-            context.memory().uncounted.remove(&id);
+            context.memory().uncounted.remove(&inbox.stored.id);
         }
     }
     Ok(())

@@ -46,12 +46,25 @@ pub(super) enum Decision {
 pub(super) struct Standbys {
     report: Option<Report>,
     waits: u32,
+    /// Set while a wait is due. It is the start time of the server whose standbys are awaited.
+    due_wait: Option<DateTime<Utc>>,
 }
 
 impl Standbys {
+    pub(super) fn plan_wait(&mut self, observation: &Observation) {
+        self.due_wait = Some(observation.server.started_at);
+    }
+
+    pub(super) fn is_wait_due(&self) -> bool {
+        self.due_wait.is_some()
+    }
+
+    /// Waits for the standbys, if that was planned.
     pub(super) async fn wait(&mut self, database: &Database) -> Result<()> {
-        self.report = Some(standbys::wait_until_idle(database).await?);
-        self.waits += 1;
+        if let Some(server_started_at) = self.due_wait.take() {
+            self.report = Some(standbys::wait_until_idle(database, server_started_at).await?);
+            self.waits += 1;
+        }
         Ok(())
     }
 

@@ -270,17 +270,17 @@ impl Observer {
         reasons
     }
 
-    /// Adds the problems that only the service knows: its runs cannot start, or are overdue.
+    /// Adds the problems that only the service knows: its runs are overdue, or leave no record.
     fn add_scheduler_problems(&self, snapshot: &mut Snapshot) {
         if let Some(problem) = self.overdue_problem(snapshot) {
             snapshot.add_problem(problem);
         }
 
         // Skip a failure from before the end of the last outage: that outage was already reported.
-        if let Some(failure) = self.runs.failed_start()
+        if let Some(failure) = self.runs.unrecorded_run()
             && self.last_outage.is_none_or(|outage| outage < failure.at)
         {
-            let mut problem = if failure.has_worked {
+            let mut problem = if failure.has_begun {
                 connections::unrecorded_runs_problem(&failure.error)
             } else {
                 connections::failed_start_problem(&failure.error)

@@ -62,20 +62,15 @@ impl Request {
 struct Progress {
     /// The id of the run in progress, if it has a row in `inboxd.runs`.
     running: Option<i64>,
-    /// Whether a run is in progress, with or without an id.
-    has_begun: bool,
     last_error: Option<Error>,
-    /// Set if the last run could not begin. It lasts until another run has begun.
-    failed_start: Option<FailedStart>,
+    unrecorded_run: Option<UnrecordedRun>,
 }
 
-/// A run that has failed before it had a row in `inboxd.runs`, so no health check can find it
-/// there.
+/// A run whose failure is not in `inboxd.runs`, so that no health check can find it there.
 #[derive(Clone)]
-pub(super) struct FailedStart {
+pub(super) struct UnrecordedRun {
     pub(super) error: Error,
-    /// Whether the run has done its work nevertheless, because only its row could not be written.
-    pub(super) has_worked: bool,
+    pub(super) has_begun: bool,
     pub(super) at: Instant,
 }
 
@@ -121,11 +116,7 @@ impl Scheduler {
                     return;
                 };
                 let result = self.run_once(session, &mut requests).await;
-                let error = result.map_or_else(Some, |record| record.error);
-                if let Some(error) = &error {
-                    tracing::warn!(%error, "a maintenance run failed");
-                }
-                self.runs.note_end(error);
+                self.runs.note_end(result);
                 // Dropping the requests wakes their senders, so the result must be noted first.
                 requests.clear();
             }
@@ -161,18 +152,24 @@ impl Scheduler {
         &self,
         session: Result<Session>,
         requests: &mut [Request],
-    ) -> Result<RunRecord> {
+    ) -> Result<RunRecord, UnrecordedRun> {
+        let unrecorded = |error, has_begun| UnrecordedRun {
+            error,
+            has_begun,
+            at: Instant::now(),
+        };
         match self.begin_run(session, requests).await {
             Ok(run) => {
                 let no_record = "the run has started, but cannot be recorded";
-                let id = run.id.clone().map_err(|error| error.context(no_record));
+                let id = run.id().map_err(|error| error.context(no_record));
                 self.runs.note_beginning(id.as_ref().ok().copied());
                 answer_operators(requests, &id);
-                finish_in_own_task(run).await
+                let finished = finish_in_own_task(run).await;
+                finished.map_err(|error| unrecorded(error, true))
             }
             Err(error) => {
                 answer_operators(requests, &Err(error.clone()));
-                Err(error)
+                Err(unrecorded(error, false))
             }
         }
     }
@@ -224,9 +221,9 @@ impl Runs {
         self.progress.borrow().last_error.clone()
     }
 
-    /// Returns why and when the last run could not begin. `None` once another run has begun.
-    pub(super) fn failed_start(&self) -> Option<FailedStart> {
-        self.progress.borrow().failed_start.clone()
+    /// Returns the last run, if it could not begin or could not be recorded.
+    pub(super) fn unrecorded_run(&self) -> Option<UnrecordedRun> {
+        self.progress.borrow().unrecorded_run.clone()
     }
 
     /// Queues a request. After shutdown the request is dropped, which wakes its sender.
@@ -237,28 +234,26 @@ impl Runs {
     fn note_beginning(&self, id: Option<i64>) {
         self.progress.send_if_modified(|progress| {
             progress.running = id;
-            progress.has_begun = true;
-            if id.is_some() {
-                progress.failed_start = None;
-            }
+            // Runs can begin again. Whether they can be recorded shows only at the end of this one.
+            progress.unrecorded_run.take_if(|run| !run.has_begun);
             // Do not wake the callers of `next_end`: the run has only begun.
             false
         });
     }
 
-    /// Stores the result of a run, and wakes the callers of [`Runs::next_end`]. An error of a run
-    /// without an id is also stored as a failed start.
-    fn note_end(&self, error: Option<Error>) {
-        self.progress.send_modify(|progress| {
-            let has_worked = std::mem::take(&mut progress.has_begun);
-            if progress.running.take().is_none() {
-                progress.failed_start = error.clone().map(|error| FailedStart {
-                    error,
-                    has_worked,
-                    at: Instant::now(),
-                });
-            }
-            progress.last_error = error;
+    /// Stores the result of a run, and wakes the callers of [`Runs::next_end`].
+    fn note_end(&self, result: Result<RunRecord, UnrecordedRun>) {
+        let (error, unrecorded_run) = match result {
+            Ok(record) => (record.error, None),
+            Err(run) => (Some(run.error.clone()), Some(run)),
+        };
+        if let Some(error) = &error {
+            tracing::warn!(%error, "a maintenance run failed");
+        }
+        self.progress.send_replace(Progress {
+            running: None,
+            last_error: error,
+            unrecorded_run,
         });
     }
 }

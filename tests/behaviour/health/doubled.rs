@@ -167,6 +167,22 @@ async fn messages_are_counted_even_if_the_filter_cannot_be_built() {
 }
 
 #[tokio::test]
+async fn an_exposure_is_not_repaired_before_its_count_is_stored_as_due() {
+    let scenario = with_messages_of_yesterday().await;
+    let fail = "create function fail() returns trigger language plpgsql
+            as $$ begin raise disk_full; end $$;
+        create trigger fail before update on inboxd.inboxes execute function fail()";
+    scenario.admin.execute(fail).await;
+    deliver_unguarded(&scenario, 1..2).await;
+    scenario.inboxd(&["run"]).run().await.fails(1, "53100");
+
+    scenario.admin.execute("drop function fail cascade").await;
+    scenario.inboxd(&["run"]).run().await;
+    let problems = scenario.problems().await;
+    assert_eq!(problems, ["inbox: 1 message was accepted twice"]);
+}
+
+#[tokio::test]
 async fn a_count_that_fails_backs_off_and_is_a_warning_until_it_succeeds_or_is_acknowledged() {
     let scenario = with_messages_of_yesterday().await;
     // Of all that inboxd sends, only the count takes the minimum of a date.

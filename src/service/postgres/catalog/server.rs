@@ -16,6 +16,7 @@ pub(crate) struct ServerState {
     /// The time on inboxd's own host when the query returned, to compare with the database's clock.
     #[serde(skip)]
     pub(crate) host_time: DateTime<Utc>,
+    pub(crate) started_at: DateTime<Utc>,
     pub(crate) is_read_only: bool,
     /// Whether a standby is connected that replays this server's locks.
     pub(crate) has_standby: bool,
@@ -45,7 +46,7 @@ pub(crate) async fn connections(session: &mut Session) -> Result<Connections> {
 
 pub(crate) async fn server_state(session: &mut Session) -> Result<ServerState> {
     let query = sql!(
-        "select clock_timestamp() as now,
+        "select clock_timestamp() as now, pg_postmaster_start_time() as started_at,
            current_setting('transaction_read_only')::boolean as is_read_only,
            exists (
              select from pg_stat_get_wal_senders() as sender,

@@ -33,7 +33,8 @@ pub(crate) struct Session {
     prepared: HashMap<Sql, Identifier>,
     /// `None` for a session that has not waited for a turn, such as that of an API request.
     pub(super) turn: Option<Turn>,
-    /// If set, a statement is cancelled when it holds up a migration: see `deadline.rs`.
+    /// If set, a statement is cancelled when it holds up a migration, or waits for a cursor: see
+    /// `deadline.rs`.
     pub(crate) yields_to_migrations: bool,
     pub(crate) backend: Backend,
 }

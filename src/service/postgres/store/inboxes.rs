@@ -28,7 +28,7 @@ impl Row {
 #[derive(Debug, Clone, Copy, Deserialize)]
 pub(crate) struct Postponement {
     pub(crate) since: DateTime<Utc>,
-    /// Whether a second run has postponed removals since then.
+    /// Whether `inboxd.runs` has a later run that has postponed a removal too, of any inbox.
     pub(crate) is_repeated: bool,
 }
 

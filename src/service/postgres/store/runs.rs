@@ -28,7 +28,7 @@ pub(crate) struct RunRecord {
     /// The steps, each with its outcome.
     #[schema(value_type = Vec<Object>)]
     pub(crate) steps: Vec<StepRecord>,
-    /// The error that ended the run early.
+    /// The error that ended the run early, or that kept it from writing some of its records.
     #[schema(value_type = Option<Object>)]
     pub(crate) error: Option<Error>,
 }

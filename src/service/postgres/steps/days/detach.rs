@@ -14,7 +14,7 @@ use crate::service::{
             lock_limits::{self, SHORT_LOCK_TIMEOUT},
         },
         sql, sql_file,
-        store::{self, partitions},
+        store::partitions,
     },
 };
 
@@ -48,8 +48,7 @@ pub(crate) async fn apply(session: &mut Session, inbox: &Inbox, day: &Target) ->
     // The checks commit first, because a concurrent detach cannot run in a transaction.
     let mut checks = vec![lock_limits::yield_to_dump_sql(partition, &parent.name)];
     checks.extend(check_removal_sql(partition, inbox, Expected::Attached));
-    let begin_removal = partitions::begin_removal_sql(inbox, partition);
-    checks.push(store::unless_disk_is_full_sql(begin_removal));
+    checks.push(partitions::begin_removal_sql(inbox, partition));
     // The check of `keep_while` reads the day. Inserts would queue behind a migration that waits.
     session.yields_to_migrations = true;
     let checked = lock_limits::execute(session, inbox, Part::Transaction(checks)).await;

@@ -1,0 +1,118 @@
+//! The record that a run keeps of itself: its row in `inboxd.runs`, and its events in the history.
+//!
+//! A run goes on if these cannot be written, because its removals may be what frees the disk. The
+//! end of the run tries again.
+
+use super::record::{self, DoneStep};
+use crate::service::{
+    error::{Error, ErrorKind, Result},
+    plan::{Action, Step},
+    postgres::{Audit, Event, History, RunRecord, Session, StepRecord, Store, store},
+};
+
+pub(super) struct Journal {
+    /// The id of the run's row, or why that row could not be inserted.
+    pub(super) id: Result<i64>,
+    audit: Audit,
+    done: Vec<DoneStep>,
+    unwritten_events: Vec<Event>,
+}
+
+impl Journal {
+    /// Inserts the run's row if it can. Fails if the run could do nothing else either.
+    pub(super) async fn begin(session: &mut Session, audit: Audit) -> Result<Self> {
+        let id = match Store::open(session).await?.begin_run().await {
+            Err(error) if error.kind == ErrorKind::Unreachable || session.backend.is_read_only => {
+                return Err(error);
+            }
+            id => id,
+        };
+        Ok(Self {
+            id,
+            audit,
+            done: Vec::new(),
+            unwritten_events: Vec::new(),
+        })
+    }
+
+    /// Notes a step for the run's summary, and writes no event for it.
+    pub(super) fn note_success(&mut self, step: &Step, history: History) {
+        let step = step.clone();
+        self.done.push(DoneStep { step, history });
+    }
+
+    /// Notes a step for the run's summary, and writes its own event if it has one. Fails only if
+    /// the database is unreachable.
+    pub(super) async fn record_success(
+        &mut self,
+        session: &mut Session,
+        step: &Step,
+        history: History,
+    ) -> Result<()> {
+        self.note_success(step, history);
+        if let Some(event) = record::step_event(step, history) {
+            self.unwritten_events.push(event);
+            error_unless_unreachable(self.write_events(session).await)?;
+        }
+        Ok(())
+    }
+
+    /// Whether this run has created or attached the table that `removal` would remove.
+    pub(super) fn has_attached_table_of(&self, removal: &Step) -> bool {
+        self.done.iter().any(|DoneStep { step, .. }| {
+            matches!(step.action, Action::Create(_) | Action::Attach(_))
+                && step.table() == removal.table()
+        })
+    }
+
+    /// Writes the run's remaining events and its row. If the events cannot be written, that becomes
+    /// the run's error, unless it has one already.
+    pub(super) async fn finish(
+        &mut self,
+        session: &mut Session,
+        steps: &[StepRecord],
+        error: Option<Error>,
+    ) -> Result<RunRecord> {
+        let recorded = async {
+            let id = match self.id {
+                Ok(id) => id,
+                Err(_) => Store::open(session).await?.begin_run().await?,
+            };
+            self.id = Ok(id);
+
+            self.unwritten_events
+                .extend(record::run_event(id, &self.done));
+            let error = error.or(self.write_events(session).await.err());
+            let mut store = Store::open(session).await?;
+            store.finish_run(id, steps, error.as_ref()).await
+        };
+        let recorded = recorded.await;
+        recorded.map_err(|error| match record::summarize(&self.done) {
+            Some(done) => error.context(format!("the run has {done}, but cannot be recorded")),
+            None => error.context("the run cannot be recorded"),
+        })
+    }
+
+    async fn write_events(&mut self, session: &mut Session) -> Result<()> {
+        if self.unwritten_events.is_empty() {
+            return Ok(());
+        }
+        let mut statements = Vec::new();
+        for event in &self.unwritten_events {
+            let mut event = event.clone().by(&self.audit);
+            event.run = self.id.as_ref().ok().copied();
+            statements.push(event.insert_sql());
+        }
+        store::write(session, statements).await?;
+        self.unwritten_events.clear();
+        Ok(())
+    }
+}
+
+/// Returns the error of a write that the run can do without. Only a lost connection ends the run.
+pub(super) fn error_unless_unreachable(written: Result<()>) -> Result<Option<Error>> {
+    match written {
+        Err(error) if error.kind == ErrorKind::Unreachable => Err(error),
+        written => Ok(written.err()),
+    }
+}
