@@ -7,17 +7,34 @@ permissions:
   contents: read
 
 jobs:
-  test:
+  # What a contributor runs. It needs only Rust and PostgreSQL, and so reports first.
+  quick:
     runs-on: ubuntu-24.04
     container:
       image: rust:1.95-bookworm
       # The tests kill servers, which leaves orphaned processes and shared memory behind.
       options: --init --shm-size=1g
-    timeout-minutes: 60
+    timeout-minutes: 45
+    steps:
+      - uses: actions/checkout@v4
+      - run: rustup toolchain install
+      - uses: Swatinem/rust-cache@v2
+      - run: apt-get update && apt-get install --yes --no-install-recommends postgresql
+      - run: cargo test --locked --lib
+      - run: cargo test --locked --test behaviour
+
+  all:
+    needs: quick
+    runs-on: ubuntu-24.04
+    container:
+      image: rust:1.95-bookworm
+      options: --init --shm-size=1g
+    timeout-minutes: 90
     steps:
       - uses: actions/checkout@v4
       # The image has neither clippy nor rustfmt.
       - run: rustup toolchain install
+      - uses: Swatinem/rust-cache@v2
       # Debian 12 has Node.js 18, which is too old for Prisma.
       - uses: actions/setup-node@v4
         with: { node-version: 20 }

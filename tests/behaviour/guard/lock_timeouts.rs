@@ -1,0 +1,81 @@
+//! No insert waits longer than 100 ms for a lock of inboxd. A busy machine would distort the time
+//! of such a wait, so this test checks the timeouts that were in force instead.
+
+use crate::support::{Server, scenario::Scenario};
+
+const PROMISED_MS: u32 = 100;
+
+/// Logs the timeout of each DDL command of inboxd that ends with a lock which blocks consumers.
+const LOG_BLOCKING_COMMANDS: &str = "
+    create function log_timeout() returns event_trigger language plpgsql as $$ begin
+      if current_setting('application_name') = 'inboxd' and exists (
+        select from pg_locks join pg_class on oid = relation
+        where pid = pg_backend_pid() and relname in ('inbox', 'orders')
+          and mode in ('ShareLock', 'ShareRowExclusiveLock', 'ExclusiveLock', 'AccessExclusiveLock')
+      ) then
+        raise log 'timeout of a blocking command: %', (
+          select min(setting::int) || ' ms, ' || tg_tag from pg_settings
+          where name in ('lock_timeout', 'statement_timeout') and setting <> '0');
+      end if;
+    end $$;
+    create event trigger log_timeout on ddl_command_end execute function log_timeout()";
+
+/// The number at the start of a text, after any quote.
+fn milliseconds(text: &str) -> u32 {
+    let mut numbers = text
+        .trim_start_matches('\'')
+        .split(|c: char| !c.is_ascii_digit());
+    numbers.next().unwrap().parse().expect(text)
+}
+
+/// Each `lock table` in the log that can wait and blocks inserts, with its `statement_timeout`.
+fn explicit_locks(log: &str) -> Vec<(u32, &str)> {
+    let mut timeout = u32::MAX;
+    let mut locks = Vec::new();
+    for line in log.lines().map(str::trim) {
+        if let Some((_, value)) = line.split_once("set local statement_timeout = ") {
+            timeout = milliseconds(value);
+        }
+        let is_harmless = line.contains("share update exclusive") || line.contains("nowait");
+        if line.starts_with("lock table") && line.contains("exclusive mode") && !is_harmless {
+            locks.push((timeout, line));
+        }
+    }
+    locks
+}
+
+fn blocking_commands(log: &str) -> Vec<(u32, &str)> {
+    log.lines()
+        .filter_map(|line| line.split_once("LOG:  timeout of a blocking command: "))
+        .map(|(_, command)| (milliseconds(command), command))
+        .collect()
+}
+
+#[tokio::test]
+async fn each_lock_that_blocks_inserts_is_requested_with_a_timeout_within_the_promise() {
+    let scenario = Scenario::on(Server::start(&[("log_statement", "all")])).await;
+    let tables = "create table orders (id int primary key);
+        create table inbox (message_id uuid primary key, topic text, of int references orders)";
+    scenario.app.execute(tables).await;
+    scenario.admin.execute(LOG_BLOCKING_COMMANDS).await;
+
+    let short_life = ["--retention=1d", "--removal-delay=0s", "--ahead=1"];
+    let adopt = [&["adopt", "--yes"], &short_life[..]].concat();
+    scenario.ok(&adopt).await;
+    scenario.live_days(4).await;
+    assert!(!scenario.exists("inbox_adopted").await);
+    let damage =
+        "alter table inbox disable trigger inboxd_key; drop trigger inboxd_delete on inbox;
+        alter table inbox enable row level security";
+    scenario.app.execute(damage).await;
+    scenario.run().await;
+    assert_eq!(scenario.problems().await, [""; 0]);
+    scenario.ok(&["adopt", "--undo"]).await;
+
+    let log = scenario.server.log();
+    for mut requests in [explicit_locks(&log), blocking_commands(&log)] {
+        assert!(requests.len() > 3, "{requests:?}");
+        requests.retain(|(timeout, _)| *timeout > PROMISED_MS);
+        assert_eq!(requests, []);
+    }
+}
