@@ -183,6 +183,7 @@ select
     select json_build_object(
       'name', oid::regclass,
       'indexes', array(select to_json(index) from index where indrelid = oid),
+      'is_unlogged', relpersistence = 'u',
       'has_replica_identity', relreplident = 'f' or pg_get_replica_identity_index(oid) is not null
     )
     from tree join pg_class using (oid) where is_leaf order by oid

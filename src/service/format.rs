@@ -130,8 +130,8 @@ pub(crate) fn inbox_flag(inbox: impl Display) -> String {
 pub(crate) fn shell_word(text: &str) -> String {
     let is_plain = text
         .chars()
-        .all(|c| c.is_alphanumeric() || c == '_' || c == '.');
-    if is_plain {
+        .all(|c| c.is_alphanumeric() || "_.-/=".contains(c));
+    if is_plain && !text.is_empty() {
         text.into()
     } else {
         format!("'{}'", text.replace('\'', r"'\''"))

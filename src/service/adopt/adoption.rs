@@ -7,7 +7,7 @@ use uuid::Uuid;
 
 use super::{
     breaking_statements::{Search, Visibility},
-    choose_key::choose_key,
+    choose_key::{check_other_keys, choose_key},
     facts::{Definitions, Source},
     refusals,
     report::{Finding, Readiness, Report},
@@ -39,6 +39,8 @@ use crate::service::{
 
 pub(crate) struct Adoption {
     pub(crate) context: Context,
+    /// The command as the operator has typed it, from which a finding builds the next one.
+    pub(crate) invocation: Command,
     pub(crate) name: QualifiedName,
     /// Empty if the key is to be read from the table.
     pub(crate) key: Vec<Identifier>,
@@ -49,6 +51,8 @@ pub(crate) struct Adoption {
     pub(crate) are_subscribers_ready: bool,
     /// Whether to adopt although statements are in use that will fail afterwards.
     pub(crate) ignores_statements: bool,
+    /// Whether to keep further unique keys, although only the partitions can enforce them.
+    pub(crate) accepts_differences: bool,
     /// How long to watch the consumers first. `None` for the default, and zero for not at all.
     pub(crate) watch: Option<Duration>,
 }
@@ -470,7 +474,7 @@ impl Adoption {
         source: &Source,
         report: &mut Report,
     ) -> Option<Key> {
-        let key = match choose_key(table, source, &self.key) {
+        let key = match choose_key(table, source, &self.key, &self.invocation) {
             Ok(key) => key,
             Err(finding) => {
                 report.add([finding]);
@@ -481,6 +485,12 @@ impl Adoption {
             PartitionBy::MessageId => report.add(refusals::check_uuid_key(&key, source)),
             PartitionBy::InboxDay => {
                 report.add(refusals::check_published_identity(table, &key, source));
+                report.add(check_other_keys(
+                    table,
+                    source,
+                    &key,
+                    self.accepts_differences,
+                ));
             }
         }
 
@@ -569,6 +579,7 @@ impl Adoption {
         if !report.is_ready() {
             return Ok(AdoptionPlan::without_steps(report, &source));
         }
+        report.add(warnings::check_unlogged(&source));
         report.add(warnings::check_lock_table(&inbox, &source, &server));
 
         // A former inbox keeps the schema that its objects are in.

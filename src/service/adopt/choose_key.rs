@@ -1,24 +1,29 @@
-//! Reads the key of the messages from a table's unique indexes.
+//! Reads the key of the messages from a table's unique indexes, and checks the other unique keys.
+//! A wrong key silently lets duplicates through, so in any doubt the operator has to name it.
 
 use super::{facts::Source, report::Finding};
 use crate::service::{
     format,
     inbox::{Column, Identifier, Index, Key, Parent},
+    run::command::Command,
 };
 
-/// The defaults that give each row a new value.
-const GENERATORS: [&str; 4] = ["nextval(", "random", "uuid_generate", "uuidv"];
+/// A default that contains one of these generates a UUID, as `gen_random_uuid()` does.
+const UUID_GENERATORS: [&str; 3] = ["random", "uuid_generate", "uuidv"];
 
-/// Returns the key, or the reason why there is none. The rules:
+/// Returns the key, or the reason why there is none. `invocation` is the operator's command.
 ///
 /// 1. `--key` decides. It must be unique already, unless the table is partitioned.
-/// 2. Otherwise it is the only unique key, or the only one that the database does not fill.
+/// 2. Otherwise it is the table's only unique key, or a key that is `not null` if all others are
+///    serial or identity columns. A generated UUID is not enough to rule out a key, because
+///    consumers may supply its value.
 /// 3. The time by which a table is partitioned is not part of a key, and a key that contains
 ///    another one does not count.
 pub(super) fn choose_key(
     table: &Parent,
     source: &Source,
     wanted: &[Identifier],
+    invocation: &Command,
 ) -> Result<Key, Finding> {
     check_columns_exist(table, wanted)?;
 
@@ -36,7 +41,7 @@ pub(super) fn choose_key(
                 "Create it, or choose another --key",
             ));
         }
-        several => return Err(explain_ambiguous_key(several)),
+        several => return Err(explain_ambiguous_key(several, table, invocation)),
     };
 
     let Some(key) = Key::new(table, columns) else {
@@ -49,6 +54,39 @@ pub(super) fn choose_key(
         check_key_column(column, source)?;
     }
     Ok(key)
+}
+
+/// Reports each further unique key that the application fills, because only the partitions can
+/// enforce it. Such a key stops the adoption, unless the operator has accepted that.
+pub(super) fn check_other_keys(
+    table: &Parent,
+    source: &Source,
+    key: &Key,
+    is_accepted: bool,
+) -> Vec<Finding> {
+    const CONSEQUENCES: &str = "`on conflict do nothing` silently skips a new message that \
+        violates it, and a migration that drops it has no effect on the partitions";
+
+    let mut found = Vec::new();
+    for index in candidate_keys(source) {
+        if key.is_within(&index.columns) || has_generated_id(&index, table) {
+            continue;
+        }
+        let name = &index.name.name;
+        let cause = format!("the unique key {name} will be enforced only within each partition");
+        found.push(if is_accepted {
+            let remedy = format!("{CONSEQUENCES}. docs/adopting.md shows how to drop it later");
+            Finding::warning(cause, remedy)
+        } else {
+            let remedy = format!(
+                "Drop that key before the adoption. If you keep it, {CONSEQUENCES}. To keep it, \
+                 for example because your ORM generates a new id for each row, add \
+                 --accept-differences"
+            );
+            Finding::change(cause, remedy)
+        });
+    }
+    found
 }
 
 /// Returns the unique indexes that could be the key. It removes the time columns of a partitioned
@@ -80,34 +118,34 @@ pub(super) fn candidate_keys(source: &Source) -> Vec<Index> {
     candidates
 }
 
-/// Whether the index gets a new value for each row from the database, as a surrogate id does.
-pub(super) fn is_filled_by_database(index: &Index, table: &Parent) -> bool {
-    let columns: Vec<&Column> = index
-        .columns
-        .iter()
-        .filter_map(|name| table.column(name))
-        .collect();
-    if columns.iter().any(|column| has_generator(column)) {
-        return true;
-    }
-
-    // Any other function counts only if the consumer provides no part of the key.
-    !index.has_expressions && columns.iter().all(|column| default_call(column).is_some())
+/// Whether the index has a serial id or a generated UUID, so that its values do not repeat.
+pub(super) fn has_generated_id(index: &Index, table: &Parent) -> bool {
+    columns_of(index, table).any(is_generated_id)
 }
 
-/// Returns the candidates that match `--key`. Without that flag, it prefers the candidates whose
-/// values come from the consumer.
+pub(super) fn is_generated_id(column: &Column) -> bool {
+    is_serial(column) || is_generated_uuid(column)
+}
+
+/// Returns the candidates that match `--key`. Without that flag, it returns the candidate that
+/// rule 2 of [`choose_key`] selects, or else all of them.
 fn best_candidates(table: &Parent, source: &Source, wanted: &[Identifier]) -> Vec<Index> {
     let mut candidates = candidate_keys(source);
-    let is_natural = |index: &Index| !is_filled_by_database(index, table);
     if !wanted.is_empty() {
         candidates.retain(|index| {
             index.columns.len() == wanted.len() && contains_all(&index.columns, wanted)
         });
-    } else if candidates.iter().any(is_natural) {
-        candidates.retain(is_natural);
+        return candidates;
     }
-    candidates
+
+    let without_serials: Vec<&Index> = candidates
+        .iter()
+        .filter(|index| !columns_of(index, table).any(is_serial))
+        .collect();
+    match without_serials[..] {
+        [only] if !is_nullable(only, table) => vec![only.clone()],
+        _ => candidates,
+    }
 }
 
 /// Whether rows that are unique in `index` are always unique in `other` too.
@@ -119,20 +157,24 @@ fn contains_all(columns: &[Identifier], wanted: &[Identifier]) -> bool {
     wanted.iter().all(|name| columns.contains(name))
 }
 
-/// Whether the column is an identity, or has a default that gives each row a new value.
-fn has_generator(column: &Column) -> bool {
-    match default_call(column) {
-        Some(call) => GENERATORS.iter().any(|name| call.contains(name)),
-        None => column.is_identity,
-    }
+fn columns_of<'a>(index: &'a Index, table: &'a Parent) -> impl Iterator<Item = &'a Column> {
+    index.columns.iter().filter_map(|name| table.column(name))
 }
 
-/// The column's default, if that calls a function and is not a literal.
-fn default_call(column: &Column) -> Option<&str> {
-    column
-        .default
-        .as_deref()
-        .filter(|default| !default.starts_with('\'') && default.contains('('))
+fn is_nullable(index: &Index, table: &Parent) -> bool {
+    columns_of(index, table).any(|column| !column.is_not_null)
+}
+
+/// Whether the column is a serial or an identity column.
+fn is_serial(column: &Column) -> bool {
+    let default = column.default.as_deref().unwrap_or_default();
+    column.is_identity || default.starts_with("nextval(")
+}
+
+fn is_generated_uuid(column: &Column) -> bool {
+    let default = column.default.as_deref().unwrap_or_default();
+    let is_literal = default.starts_with('\'');
+    !is_literal && UUID_GENERATORS.iter().any(|name| default.contains(name))
 }
 
 /// Fails if `--key` names a column that the table lacks. The finding gives the position and not the
@@ -152,12 +194,11 @@ fn check_columns_exist(table: &Parent, wanted: &[Identifier]) -> Result<(), Find
 
 /// Refuses a unique index whose idea of a duplicate an inbox cannot reproduce.
 fn check_key_index(index: &Index, table: &Parent) -> Result<(), Finding> {
-    let is_nullable = Key::new(table, &index.columns).is_some_and(|key| key.is_nullable());
     let flaw = if index.is_partial {
         "is partial"
     } else if index.has_expressions {
         "is on an expression"
-    } else if index.has_equal_nulls && is_nullable {
+    } else if index.has_equal_nulls && is_nullable(index, table) {
         "is nullable with `nulls not distinct`"
     } else if index.has_other_equality {
         "has an equality that inboxd cannot hash"
@@ -206,35 +247,52 @@ fn explain_missing_key(source: &Source) -> Finding {
     }
 }
 
-/// The finding for several possible keys, with the `--key` flag for each one that is usable.
-fn explain_ambiguous_key(indexes: &[Index]) -> Finding {
+/// The finding for several possible keys. It has a command for each usable key, and begins with the
+/// most likely one.
+fn explain_ambiguous_key(indexes: &[Index], table: &Parent, invocation: &Command) -> Finding {
+    let mut indexes: Vec<&Index> = indexes.iter().collect();
+    indexes.sort_by_key(|index| {
+        (
+            columns_of(index, table).any(is_serial),
+            is_nullable(index, table),
+            has_generated_id(index, table),
+        )
+    });
+
     let mut keys = Vec::new();
-    let mut flags = Vec::new();
+    let mut commands = Vec::new();
     for index in indexes {
-        keys.push(format!(
-            "{} {}",
-            index.name.name,
-            format::tuple(&index.columns)
-        ));
+        keys.push(describe_key(index, table));
         if !index.has_expressions && !index.is_partial {
-            flags.push(key_flag(&index.columns));
+            commands.push(invocation.with(key_flag(&index.columns)).to_string());
         }
     }
-    if flags.is_empty() {
-        flags.push("a plain unique key".into());
-    }
 
-    Finding::change(
-        format!(
-            "more than one unique key could be meant: {}",
-            keys.join(" and ")
-        ),
-        format!(
-            "Name the columns that identify a message: add {}. The other keys will hold within a \
-             day only",
-            flags.join(" or ")
-        ),
-    )
+    let cause = format!(
+        "more than one unique key could identify a message: {}",
+        keys.join(" and ")
+    );
+    if commands.is_empty() {
+        return Finding::change(cause, "Add a plain unique key, and name it with --key");
+    }
+    let remedy = format!(
+        "Choose the key whose value is the same in every delivery of a message, and run {}",
+        commands.join(" or ")
+    );
+    Finding::change(cause, remedy)
+}
+
+/// The name and the columns of a key, with the reason to doubt that it identifies a message.
+fn describe_key(index: &Index, table: &Parent) -> String {
+    let doubt = if has_generated_id(index, table) {
+        " with a generated default"
+    } else if is_nullable(index, table) {
+        " with nulls allowed"
+    } else {
+        ""
+    };
+    let columns = format::tuple(&index.columns);
+    format!("{} {columns}{doubt}", index.name.name)
 }
 
 fn key_flag(columns: &[Identifier]) -> String {
@@ -242,5 +300,5 @@ fn key_flag(columns: &[Identifier]) -> String {
         .iter()
         .map(|name| format::shell_word(&name.0))
         .collect();
-    format!("`--key {}`", names.join(","))
+    format!("--key {}", names.join(","))
 }

@@ -49,6 +49,7 @@ pub(super) struct Leaf {
     pub(super) name: QualifiedName,
     pub(super) indexes: Vec<Index>,
     pub(super) has_replica_identity: bool,
+    pub(super) is_unlogged: bool,
 }
 
 /// A publication that lists the table by its name.

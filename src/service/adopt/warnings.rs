@@ -2,14 +2,10 @@
 //! holds for most tables is a note, which only the dry run shows.
 //! docs/differences.md has all differences from an ordinary table.
 
-use super::{
-    choose_key::{candidate_keys, is_filled_by_database},
-    facts::Source,
-    report::Finding,
-};
+use super::{choose_key::is_generated_id, facts::Source, report::Finding};
 use crate::service::{
     format,
-    inbox::{Inbox, Index, OnExpiry, PartitionBy},
+    inbox::{Inbox, OnExpiry, PartitionBy},
     inspect::risky_publications,
     postgres::{catalog::ServerState, lock_table::LockShortage},
     run::command::Command,
@@ -24,35 +20,48 @@ const MANY_UPDATES_PER_ROW: i64 = 10;
 /// Fewer updates than this show nothing about how the table is used.
 const MIN_UPDATES: i64 = 100;
 
-/// The warnings about the table's keys and partitions.
+/// The warnings about the table's key, storage and partitions.
 pub(super) fn check_structure(inbox: &Inbox, source: &Source) -> Vec<Finding> {
-    let mut found = check_keys(inbox, source);
+    let mut found = Vec::new();
+    found.extend(check_key_default(inbox));
+    found.extend(check_unlogged(source));
     found.extend(check_own_partitions(inbox, source));
     found
 }
 
-/// Warns of a further unique key, which will hold within a day only, and of a messages' key that
-/// the database fills. A surrogate key needs no warning, because its values do not repeat.
-fn check_keys(inbox: &Inbox, source: &Source) -> Vec<Finding> {
-    let mut found = Vec::new();
-    for index in candidate_keys(source) {
-        let contains_key = inbox.key.is_within(&index.columns);
-        if !contains_key && !is_surrogate(&index, inbox) {
-            found.push(Finding::warning(
-                format!(
-                    "the unique key {} will hold within a day only",
-                    index.name.name
-                ),
-                "Make sure that nothing relies on it to refuse a value of an earlier day",
-            ));
-        } else if contains_key && is_filled_by_database(&index, &inbox.parent) {
-            found.push(Finding::warning(
-                "the key has a default, so only inserts that give its value are deduplicated",
-                "Make sure that consumers insert the id of the message",
-            ));
-        }
+/// Warns of a key that an insert can leave to the database.
+fn check_key_default(inbox: &Inbox) -> Option<Finding> {
+    let columns = &inbox.key.columns;
+    let has_default = columns.iter().any(is_generated_id)
+        || columns.iter().all(|column| column.default.is_some());
+    has_default.then(|| {
+        Finding::warning(
+            "the key has a default, so only inserts that give its value are deduplicated",
+            "Make sure that consumers insert the id of the message",
+        )
+    })
+}
+
+/// Warns of an unlogged table. It stays unlogged after the adoption.
+pub(super) fn check_unlogged(source: &Source) -> Option<Finding> {
+    let names: Vec<_> = source
+        .leaves
+        .iter()
+        .filter(|leaf| leaf.is_unlogged)
+        .map(|leaf| &leaf.name)
+        .collect();
+    if names.is_empty() {
+        return None;
     }
-    found
+    Some(Finding::warning(
+        format!(
+            "a crash or a failover empties the unlogged table {}",
+            format::list(&names)
+        ),
+        "Its messages would then be processed again. To prevent that, run `alter table … set \
+         logged` first, which blocks inserts while it rewrites the table. New partitions are \
+         always logged, so they write WAL",
+    ))
 }
 
 /// Warns that the table is partitioned already, and of each time column that the key omits.
@@ -77,13 +86,6 @@ fn check_own_partitions(inbox: &Inbox, source: &Source) -> Vec<Finding> {
         }
     }
     found
-}
-
-/// Whether each row gets a new value for this index, from the database or from an ORM. The catalog
-/// does not show the latter, so it is assumed for an index on a column `id` alone.
-fn is_surrogate(index: &Index, inbox: &Inbox) -> bool {
-    let is_row_id = matches!(index.columns.as_slice(), [only] if only.0.eq_ignore_ascii_case("id"));
-    is_row_id || is_filled_by_database(index, &inbox.parent)
 }
 
 /// Warns if the server's lock table will be too small once the inbox has all its days.

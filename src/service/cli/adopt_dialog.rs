@@ -17,7 +17,7 @@ use crate::service::{
     health::Snapshot,
     inbox::{PartitionBy, QualifiedName},
     postgres::{Session, catalog},
-    run::{Context, control_schema},
+    run::{Context, command::Command, control_schema},
 };
 
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
@@ -143,15 +143,26 @@ async fn choose_table(context: &Context) -> Result<QualifiedName> {
 async fn prepare_adoption(context: &Context, options: &Adopt) -> Result<Adoption> {
     let name = choose_table(context).await?;
     Ok(Adoption {
+        invocation: invocation(),
         settings: context.scope.settings_for(&name),
         name,
         key: options.key.clone(),
         lock_timeout: options.lock_timeout,
         are_subscribers_ready: options.subscribers_ready,
         ignores_statements: options.ignore_statements,
+        accepts_differences: options.accept_differences,
         watch: options.watch,
         context: context.clone(),
     })
+}
+
+/// The command line of this process.
+fn invocation() -> Command {
+    let mut command = Command::default();
+    for argument in std::env::args_os().skip(1) {
+        command = command.with(format::shell_word(&argument.to_string_lossy()));
+    }
+    command
 }
 
 async fn prepare_undo(context: &Context, options: &Adopt) -> Result<Undo> {

@@ -199,7 +199,10 @@ pub(super) enum Command {
 
 #[derive(Args)]
 pub(super) struct Adopt {
-    /// The columns that identify a message, comma-separated. Needed if several unique keys qualify.
+    /// The columns that identify a message, comma-separated.
+    ///
+    /// Needed if the table has several unique keys, unless one is `not null` and all others are
+    /// serial or identity columns.
     #[arg(long, value_name = "COLUMNS", value_delimiter = ',', value_parser = parse_column)]
     pub(super) key: Vec<Identifier>,
 
@@ -240,8 +243,9 @@ pub(super) struct Adopt {
     #[arg(long, requires = "undo")]
     pub(super) accept_moves: bool,
 
-    /// With --undo: go on although the table will differ from the expected one, and list how.
-    #[arg(long, requires = "undo")]
+    /// Keep further unique keys, although they are enforced only within each partition. With
+    /// --undo: continue although the table will differ from the expected one, and list how.
+    #[arg(long)]
     pub(super) accept_differences: bool,
 
     /// With --undo: end an unfinished undo, so that the inbox gets daily partitions again.

@@ -5,10 +5,7 @@ use super::*;
 /// The rest of `create table t`, and a part of the reason for its refusal.
 const REFUSALS: &[(&str, &str)] = &[
     ("(id int)", "no unique key"),
-    (
-        "(id int unique, other int unique)",
-        "add `--key id` or `--key other`",
-    ),
+    ("(id int unique, other int unique)", "--key other`"),
     ("(id int unique, exclude (id with =))", "t_id_excl"),
     ("(id int unique deferrable)", "deferrable"),
     (
@@ -240,8 +237,8 @@ async fn warnings(scenario: &Scenario, flags: &[&str]) -> Vec<String> {
 #[tokio::test]
 async fn a_warning_needs_a_reason_in_the_table_or_its_statistics() {
     let scenario = Scenario::empty().await;
-    let usual = "create table inbox (id uuid primary key, number serial unique,
-            event text unique, attempts int default 0);
+    let usual = "create table inbox (id uuid primary key default gen_random_uuid(),
+            number serial unique, event text unique, attempts int default 0);
         insert into inbox (id, event) select gen_random_uuid(), generate_series(1, 100);
         update inbox set attempts = 1; update inbox set attempts = 2";
     scenario.app.psql(usual).await.unwrap();
@@ -250,17 +247,18 @@ async fn a_warning_needs_a_reason_in_the_table_or_its_statistics() {
         .await;
     assert_eq!(warnings(&scenario, &["--key=event"]).await, [""; 0]);
 
-    let checkpoints = "alter table inbox add order_id int unique;
+    let checkpoints = "alter table inbox add order_id int unique, set unlogged;
         do $$ begin for n in 1..10 loop update inbox set attempts = n; end loop; end $$";
     scenario.app.psql(checkpoints).await.unwrap();
     scenario
         .wait_for("select from pg_stat_user_tables where n_tup_upd = 1200")
         .await;
     assert_eq!(
-        warnings(&scenario, &["--key=event"]).await,
+        warnings(&scenario, &["--key=event", "--accept-differences"]).await,
         [
+            "the unique key inbox_order_id_key will be enforced only within each partition",
             "its rows are updated again and again: 1200 updates for 100 inserts",
-            "the unique key inbox_order_id_key will hold within a day only",
+            "a crash or a failover empties the unlogged table public.inbox",
         ]
     );
 }

@@ -89,7 +89,7 @@ async fn a_missing_key_is_asked_for_together_with_a_missing_retention() {
         .app
         .execute("alter table inbox add unique (topic)")
         .await;
-    for reason in ["`--key message_id` or `--key topic`", "Add --retention"] {
+    for reason in ["--key message_id` or `inboxd adopt", "Add --retention"] {
         assert_stops(&scenario, &[], NOT_YET, reason).await;
     }
 }

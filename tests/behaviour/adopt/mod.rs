@@ -2,6 +2,7 @@
 
 mod dry_run;
 mod evidence;
+mod keys;
 mod packages;
 mod under_load;
 mod undo;
@@ -22,6 +23,14 @@ async fn table_with_a_message() -> Scenario {
         .execute(&format!("{TABLE}; {}", insert(1)))
         .await;
     scenario
+}
+
+/// Runs the printed command that contains `word` in a shell.
+async fn paste(scenario: &Scenario, text: &str, word: &str) -> String {
+    let mut commands = text.split('`').filter(|part| part.starts_with("inboxd "));
+    let command = commands.find(|command| command.contains(word)).expect(text);
+    let script = format!("echo y | {command}");
+    crate::support::succeeded(scenario.shell(&script, &[("INBOXD_WATCH", "0s")]).await)
 }
 
 const RICH_TABLE: &str = "
@@ -65,6 +74,7 @@ async fn grants_checks_keys_policies_and_sequences_follow_to_the_new_days() {
             "--retention=2d",
             "--removal-delay=0s",
             "--subscribers-ready",
+            "--key=message_id",
         ])
         .await;
     let orders = scenario.admin.as_role("orders");
@@ -122,7 +132,7 @@ async fn an_interrupted_adoption_has_no_deadline() {
 async fn of_a_key_that_a_partitioned_table_has_twice_only_one_row_moves() {
     let scenario = Scenario::empty().await;
     let partman = "create schema partman; create extension pg_partman schema partman;
-        create table inbox (id serial, message_id uuid, topic text,
+        create table inbox (id serial, message_id uuid not null, topic text,
             at timestamptz default clock_timestamp(), primary key (id, at), unique (at, message_id))
             partition by range (at);
         select partman.create_parent('public.inbox', 'at', 'native', 'daily')";

@@ -54,7 +54,7 @@ async fn django_outbox_pattern_processes_each_message_once_for_three_days() {
     let scenario = Scenario::empty().await;
     assert_only_the_new_message_is_processed(&scenario, 0).await;
 
-    let adopt = "adopt --yes --watch=0s --inbox received --key msg_id";
+    let adopt = "adopt --yes --watch=0s --inbox received --key msg_id --accept-differences";
     scenario.ok(&adopt.split(' ').collect::<Vec<_>>()).await;
     assert!(!is_ordinary(&scenario, "received").await);
     assert_only_the_new_message_is_processed(&scenario, 1).await;

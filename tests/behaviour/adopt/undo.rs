@@ -16,7 +16,13 @@ const RARE_PARTS: &str = r#"
     comment on policy known on inbox is 'c'; comment on sequence inbox_id_seq is 'd';
     comment on constraint inbox_topic_check on inbox is 'e'"#;
 
-const SHORT_LIFE: [&str; 4] = ["adopt", "--yes", "--retention=2d", "--removal-delay=0s"];
+const SHORT_LIFE: [&str; 5] = [
+    "adopt",
+    "--yes",
+    "--key=message_id",
+    "--retention=2d",
+    "--removal-delay=0s",
+];
 const UNDO: [&str; 2] = ["adopt", "--undo"];
 const UNFINISHED: &str = "inbox: an undo is not complete";
 
@@ -94,7 +100,7 @@ async fn a_unique_key_that_a_migration_has_removed_does_not_come_back() {
         .execute("alter table inbox add number int unique")
         .await;
     scenario
-        .ok(&[&SHORT_LIFE[..], &["--key=message_id"]].concat())
+        .ok(&[&SHORT_LIFE[..], &["--accept-differences"]].concat())
         .await;
     let migration = "alter table inbox drop number; alter table inbox add number int default 0";
     scenario.app.execute(migration).await;
@@ -148,7 +154,9 @@ async fn an_undo_is_refused_with_the_remedy_before_it_changes_anything() {
         .app
         .execute(&format!("{table}; {}", insert(1)))
         .await;
-    scenario.ok(&["adopt", "--yes", "--key=message_id"]).await;
+    scenario
+        .ok(&["adopt", "--yes", "--key=message_id", "--accept-differences"])
+        .await;
     live(&scenario, 2..5).await;
     let clash = format!(
         "(7) in the message ({}) of 2027-03-02",

@@ -28,14 +28,6 @@ async fn let_the_adopted_table_expire(scenario: &Scenario) {
     assert!(!scenario.exists("inbox_adopted").await);
 }
 
-/// Runs the printed command that contains `word` in a shell.
-async fn paste(scenario: &Scenario, text: &str, word: &str) -> String {
-    let mut commands = text.split('`').filter(|part| part.starts_with("inboxd "));
-    let command = commands.find(|command| command.contains(word)).expect(text);
-    let script = format!("echo y | {command}");
-    crate::support::succeeded(scenario.shell(&script, &[("INBOXD_WATCH", "0s")]).await)
-}
-
 #[tokio::test]
 async fn keys_come_back_with_their_kinds_and_names_after_the_old_table_has_expired() {
     let scenario = Scenario::empty().await;
@@ -44,7 +36,9 @@ async fn keys_come_back_with_their_kinds_and_names_after_the_old_table_has_expir
     scenario.app.execute(table).await;
     let before = definition(&scenario).await;
 
-    scenario.ok(&[&ADOPT[..], &["--key=key"]].concat()).await;
+    scenario
+        .ok(&[&ADOPT[..], &["--key=key", "--accept-differences"]].concat())
+        .await;
     let_the_adopted_table_expire(&scenario).await;
     scenario.ok(&UNDO).await;
 
@@ -134,6 +128,7 @@ async fn the_command_that_an_undo_prints_adopts_the_table_with_its_whole_policy(
         "--yes",
         "--watch=0s",
         "--key=a,B",
+        "--accept-differences",
         "--retention=90d",
         "--ahead=2",
         "--removal-delay=90m",
@@ -164,7 +159,7 @@ async fn a_difference_that_can_be_known_is_refused_before_anything_changes_until
     scenario.app.execute(table).await;
     let reader = scenario.admin.as_role("reader");
     reader.execute("grant select on inbox to public").await;
-    let key = ["--key=message_id", "--ahead=1"];
+    let key = ["--key=message_id", "--accept-differences", "--ahead=1"];
     scenario.ok(&[&ADOPT[..], &key].concat()).await;
     let_the_adopted_table_expire(&scenario).await;
     let migration = "create index by_day on inbox (inbox_day); create table inbox_pkey ();
@@ -223,7 +218,7 @@ async fn an_undo_that_would_lose_a_part_does_not_commit_and_names_both_ways_on()
     let more = "create statistics pair on topic, number from inbox;
         create publication feed for table inbox with (publish_via_partition_root)";
     scenario.app.execute(more).await;
-    let flags = ["--subscribers-ready", "--ahead=1"];
+    let flags = ["--subscribers-ready", "--ahead=1", "--key=message_id"];
     scenario.ok(&[&ADOPT[..], &flags].concat()).await;
 
     let losses = [

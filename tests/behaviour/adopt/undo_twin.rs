@@ -235,6 +235,7 @@ impl<'a> Case<'a> {
             "--removal-delay=0s",
             "--ahead=3",
             "--subscribers-ready",
+            "--accept-differences",
             &format!("--key={}", self.key),
         ];
         let output = self.adopt_with(&flags).await;

@@ -153,9 +153,14 @@ async fn adopt_as_expected(scenario: &Scenario, name: &str, table: &RealTable) {
     run(&["--yes"]).await.fails(1, reason);
     assert_eq!(scenario.admin.schema(&[]).await, before);
     if reason == "--key" {
-        run(&["--yes", "--key", &table.key.join(",")])
-            .await
-            .success();
+        let key = table.key.join(",");
+        let mut flags = vec!["--yes", "--key", &key];
+        if table.expected != "adopted with --key" {
+            // The application fills a second key.
+            run(&flags).await.fails(1, "--accept-differences");
+            flags.push("--accept-differences");
+        }
+        run(&flags).await.success();
     }
 }
 
@@ -321,7 +326,12 @@ async fn generated_tables_answer_as_ordinary_ones() {
                     .unwrap();
             } else if round == 1 {
                 let inbox = format!("--inbox={}", table.name);
-                let adopt = ["adopt", "--yes", "--retention=50d", "--ahead=2", &inbox];
+                let key = format!("--key={}", table.key_columns());
+                let mut adopt = vec!["adopt", "--yes", "--retention=50d", "--ahead=2", &inbox];
+                // A key that can be null is not preferred to a serial column.
+                if !table.create.contains("primary key") {
+                    adopt.push(&key);
+                }
                 twins.scenario.ok(&adopt).await;
             }
             for _ in 0..12 {

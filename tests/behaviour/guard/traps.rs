@@ -53,7 +53,9 @@ async fn another_unique_key_does_not_hide_an_invisible_row_from_the_trial_insert
             "create table inbox (other int unique, id int unique); insert into inbox values (1, 1)",
         )
         .await;
-    scenario.ok(&["adopt", "--yes", "--key=id"]).await;
+    scenario
+        .ok(&["adopt", "--yes", "--key=id", "--accept-differences"])
+        .await;
     let old = snapshot(&scenario).await;
     scenario
         .app

@@ -2,6 +2,7 @@
 
 use super::Undo;
 use crate::service::{
+    adopt::choose_key::has_generated_id,
     format,
     inbox::{Identifier, Inbox, OnExpiry, Policy},
     postgres::ddl::lock_limits::SHORT_LOCK_TIMEOUT,
@@ -38,7 +39,19 @@ pub(super) fn adopt_again(undo: &Undo, inbox: &Inbox) -> Command {
     for (flag, value) in flags {
         command = command.with(format!("--{flag} {}", format::shell_word(&value)));
     }
+    if has_accepted_keys(inbox) {
+        command = command.with("--accept-differences");
+    }
     command
+}
+
+/// Whether the inbox has a further unique key that an adoption keeps only on request.
+fn has_accepted_keys(inbox: &Inbox) -> bool {
+    let table = &inbox.parent;
+    table
+        .attached()
+        .flat_map(|partition| inbox.key.other_indexes(partition))
+        .any(|index| !has_generated_id(index, table))
 }
 
 /// The names and the values of the flags that restore a policy. Defaults are left out, except for

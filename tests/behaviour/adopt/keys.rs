@@ -1,0 +1,93 @@
+//! Which key `inboxd adopt` chooses, and what becomes of the table's other unique keys.
+
+use super::*;
+
+#[tokio::test]
+async fn the_key_is_chosen_only_if_no_other_could_be_meant() {
+    let scenario = Scenario::empty().await;
+    let serial = "id serial primary key";
+    let identity = "id int generated always as identity unique";
+    let uuid = "id uuid primary key default gen_random_uuid()";
+    // The columns, and then the chosen key or the first one that is offered.
+    for (columns, expected) in [
+        ("event text unique".into(), Ok("event")),
+        (format!("{serial}, event text not null unique"), Ok("event")),
+        (format!("{identity}, event text primary key"), Ok("event")),
+        (format!("{serial}, event text unique"), Err("event")),
+        (format!("{uuid}, event text not null unique"), Err("event")),
+        (format!("{uuid}, reference text unique"), Err("id")),
+        (format!("{uuid}, number serial unique"), Ok("id")),
+        (format!("{serial}, number serial unique"), Err("id")),
+    ] {
+        let table = format!("drop table if exists inbox; create table inbox ({columns})");
+        scenario.app.execute(&table).await;
+        let dry_run = scenario.inboxd(&["adopt", "--dry-run", "--json"]);
+        let plan = dry_run.run().await.json();
+
+        let offer = plan["findings"][0]["remedy"].as_str().unwrap_or_default();
+        let first_offered = offer.split('`').nth(1).unwrap_or_default();
+        let answer = match plan["key"][0].as_str() {
+            Some(key) => Ok(key),
+            None => Err(first_offered.trim_start_matches("inboxd adopt --dry-run --json --key ")),
+        };
+        assert_eq!(answer, expected, "{columns}: {plan}");
+        assert_eq!(plan["answer"] == "ready", expected.is_ok(), "{plan}");
+    }
+}
+
+#[tokio::test]
+async fn the_printed_command_adopts_a_table_with_a_generated_uuid_beside_its_key() {
+    let scenario = Scenario::empty().await;
+    let table = "create table inbox (id uuid primary key default gen_random_uuid(),
+        message_id uuid not null unique, topic text)";
+    scenario.app.execute(table).await;
+    assert_eq!(scenario.deliver(1).await, Ok(1));
+
+    let adopt = ["adopt", "--retention=9d", "--keep-while", "topic = 'a'"];
+    let stopped = scenario.inboxd(&adopt).run().await;
+    stopped.fails(1, "more than one unique key");
+    paste(&scenario, &stopped.stderr, "--key message_id").await;
+
+    let policy = scenario.ok(&["policy"]).await.stdout;
+    assert!(policy.contains("9 days") && policy.contains("topic = 'a'"));
+    scenario.live_days(2).await;
+    assert_eq!(scenario.deliver(1).await, Ok(0));
+}
+
+#[tokio::test]
+async fn a_second_key_of_the_application_must_be_accepted_and_can_be_dropped_as_the_docs_say() {
+    let scenario = Scenario::empty().await;
+    let table = "create table inbox (event_id text primary key, order_id int unique,
+        id serial unique)";
+    scenario.app.execute(table).await;
+    let deliver = async |event: &str| {
+        let insert = format!("insert into inbox values ('{event}', 1) on conflict do nothing");
+        attempt(&scenario.app, &insert).await
+    };
+
+    let adopt = ["adopt", "--yes", "--key=event_id", "--accept-differences"];
+    let stopped = scenario.inboxd(&adopt[..3]).run().await;
+    stopped.fails(1, "inbox_order_id_key will be enforced only within");
+    stopped.fails(1, "Drop that key before the adoption");
+    assert!(scenario.admin.is_inbox_ordinary().await);
+    scenario.ok(&adopt).await;
+    assert_eq!((deliver("a").await, deliver("b").await), (Ok(1), Ok(0)));
+
+    let docs = include_str!("../../../docs/adopting.md");
+    let (_, section) = docs.split_once("### Dropping a further key later").unwrap();
+    let script = section.split("```").nth(1).unwrap().strip_prefix("sql");
+    scenario.app.psql(script.unwrap()).await.unwrap();
+    assert_eq!(deliver("b").await, Ok(1));
+
+    // The next run creates a partition after the existing ones, and that one takes the inserts.
+    scenario.skip_days(9);
+    scenario.run().await;
+    for (event, rows) in [("a", 0), ("c", 1), ("d", 1)] {
+        assert_eq!(deliver(event).await, Ok(rows), "{event}");
+    }
+    assert_eq!(scenario.problems().await, [""; 0]);
+    scenario
+        .ok(&["adopt", "--undo", "--accept-differences"])
+        .await;
+    assert_eq!(deliver("e").await, Ok(1));
+}
