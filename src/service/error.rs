@@ -94,6 +94,20 @@ impl Error {
         Self::new(ErrorKind::Unreachable, "inboxd is shutting down").with_hint("Try again later")
     }
 
+    pub(crate) fn is_disk_full(&self) -> bool {
+        self.sqlstate.as_deref() == Some("53100")
+    }
+
+    /// The `contype` in `pg_constraint` of the violated constraint, if it can be `not valid`.
+    pub(crate) fn violated_constraint_type(&self) -> Option<&'static str> {
+        match self.sqlstate.as_deref()? {
+            "23502" => Some("n"), // not_null_violation
+            "23503" => Some("f"), // foreign_key_violation
+            "23514" => Some("c"), // check_violation
+            _ => None,
+        }
+    }
+
     pub(crate) fn with_hint(self, hint: impl Into<String>) -> Self {
         Self {
             hint: Some(hint.into()),

@@ -269,8 +269,10 @@ fn health_report(snapshot: &Snapshot, inboxes_text: &str) -> String {
     }
     if !snapshot.untested.is_empty() {
         let names = list(&snapshot.untested);
-        text +=
-            &format!("No test insert was sent to {names}. To send one, connect as the owner.\n");
+        text += &format!(
+            "No test insert was sent to {names}. inboxd sends one only if it is connected as the \
+             owner, and row-level security is not forced.\n"
+        );
     }
     if let Some(pause) = &snapshot.paused {
         text += &format!(

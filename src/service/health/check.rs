@@ -1,7 +1,7 @@
 //! One health check: reads the database, sends test inserts if needed, and lists the problems.
 //!
-//! Repeated checks are cheap and only read. Table metadata is cached, and test inserts are repeated
-//! only after the system catalog has changed or a maintenance run has ended.
+//! Repeated checks are cheap and only read. Table metadata is cached, and most checks send no test
+//! insert: `test_inserts.rs` decides when one is due.
 
 use std::{collections::HashMap, time::Duration};
 
@@ -232,7 +232,12 @@ impl Checker {
     ) -> Result<Vec<Problem>> {
         let problems = judge(evidence, inboxd);
         self.test_inserts
-            .send_due(&mut self.session, &evidence.observation, &problems)
+            .send_due(
+                &mut self.session,
+                &evidence.observation,
+                &self.statistics,
+                &problems,
+            )
             .await?;
         if self.test_inserts.failed.is_empty() {
             return Ok(problems);

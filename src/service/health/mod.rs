@@ -15,6 +15,7 @@ mod retention;
 mod snapshot;
 mod stall;
 mod test_inserts;
+mod test_schedule;
 #[cfg(test)]
 mod tests;
 mod verdict;

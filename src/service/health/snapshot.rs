@@ -29,7 +29,8 @@ pub(crate) struct Snapshot {
     pub(crate) advice: Vec<Advice>,
     /// The inboxes, sorted by name.
     pub(crate) inboxes: Vec<InboxView>,
-    /// The inboxes that get no test insert, because inboxd is not connected as their owner.
+    /// The inboxes that get no test insert, because inboxd is not connected as their owner, or
+    /// because they have forced row-level security.
     #[schema(value_type = Vec<String>)]
     pub(crate) untested: Vec<QualifiedName>,
     /// The last maintenance run that has finished.
@@ -62,7 +63,10 @@ impl Snapshot {
         let except = self
             .untested
             .iter()
-            .map(|inbox| problem::key(ProblemKind::TestInsert, Status::Failing, Some(inbox)))
+            .flat_map(|inbox| {
+                [Status::Warning, Status::Failing]
+                    .map(|severity| problem::key(ProblemKind::TestInsert, severity, Some(inbox)))
+            })
             .collect();
         SeenProblems {
             at: self.observed_at.unwrap_or_else(clock::now),

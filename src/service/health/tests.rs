@@ -109,13 +109,16 @@ fn twenty_inboxes_with_one_cause_are_one_problem() {
 #[test]
 fn failed_inserts_are_one_problem_for_each_sqlstate() {
     let mut evidence = evidence_of(4, |_| {});
-    let sqlstates = ["53100", "53100", "53200"];
+    let sqlstates = ["42501", "42501", "53200"];
     for (inbox, sqlstate) in evidence.observation.inboxes.iter().zip(sqlstates) {
         let error = Error {
             sqlstate: Some(sqlstate.into()),
             ..Error::new(ErrorKind::Database, "no")
         };
-        evidence.failed_inserts.insert(inbox.name().clone(), error);
+        let failure = super::test_inserts::Failure::Inserts(error);
+        evidence
+            .failed_inserts
+            .insert(inbox.name().clone(), failure);
     }
     let titles: Vec<_> = judge(&evidence)
         .into_iter()

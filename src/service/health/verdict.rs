@@ -4,7 +4,7 @@ use std::{cmp::Reverse, collections::HashMap};
 
 use super::{
     Problem, ProblemKind, doubled, due_steps::DueSteps, lock_table, lost_days, remedies, retention,
-    stall::Stalls,
+    stall::Stalls, test_inserts::Failure,
 };
 use crate::service::{
     error::{Error, ErrorKind},
@@ -20,7 +20,7 @@ use crate::service::{
 #[derive(Default)]
 pub(super) struct Evidence {
     pub(super) observation: Observation,
-    pub(super) failed_inserts: HashMap<QualifiedName, Error>,
+    pub(super) failed_inserts: HashMap<QualifiedName, Failure>,
     pub(super) blockers: Vec<Blocker>,
     pub(super) stalls: Stalls,
     pub(super) last_run: Option<RunRecord>,
@@ -33,8 +33,8 @@ pub(super) struct Evidence {
 /// Failing, because inserts fail or messages can be lost or processed twice:
 /// 1. The table is not a usable inbox, or has a defect that breaks inserts or deduplication.
 /// 2. The inbox has no partition for the current time.
-/// 3. Inserts wait for a lock, consumers wait and nothing commits, the server is read-only, or a
-///    test insert has failed.
+/// 3. Inserts wait for a lock, consumers wait and nothing commits, the server is read-only, its
+///    disk is full, or a test insert has failed.
 /// 4. A partition of today or earlier is lost or detached, and nobody has acknowledged that.
 ///
 /// Warnings:
@@ -42,7 +42,8 @@ pub(super) struct Evidence {
 /// 2. The last run failed, or one of its steps failed and is still due.
 /// 3. The retention is unknown or was shortened, or is too long for the lock table.
 /// 4. The clocks of database and host differ, or the database has no inbox.
-/// 5. The table has a defect, but each message is still processed once.
+/// 5. The table has a defect, or redeliveries of some stored messages violate a constraint, but
+///    each message is still processed once.
 /// 6. A subscriber cannot follow a publication, and nobody has acknowledged that.
 /// 7. An undo has begun and is not complete.
 /// 8. An exposure has doubled messages or their count has failed, until that is acknowledged.
@@ -87,8 +88,11 @@ fn problems_of_inbox(inbox: &Inbox, evidence: &Evidence, inboxd: &Command) -> Ve
         problems.push(remedies::publication_problem(inbox, name, risk, inboxd));
     }
     problems.extend(read_only_problem(observation, &problems));
-    if let Some(error) = evidence.failed_inserts.get(inbox.name()) {
-        problems.push(failed_insert_problem(inbox, error, inboxd));
+    if let Some(failure) = evidence.failed_inserts.get(inbox.name()) {
+        problems.push(match failure {
+            Failure::Inserts(error) => failed_insert_problem(inbox, error, inboxd),
+            Failure::Redeliveries(error) => failed_redelivery_problem(error),
+        });
     }
     // An inbox is pinned from the start of an undo until that is completed or cancelled.
     if inbox.is_pinned() {
@@ -179,7 +183,13 @@ fn failed_insert_problem(inbox: &Inbox, error: &Error, inboxd: &Command) -> Prob
     }
 
     // A process that may not send test inserts never ends a `TestInsert` problem. It does check
-    // Citus shards, so their failure needs another kind.
+    // the disk and Citus shards, so their failures need another kind.
+    if error.is_disk_full() {
+        return Problem::failing(ProblemKind::Insert, "the disk is full")
+            .detail("Every insert that needs more space fails. A test has failed:")
+            .caused_by(error)
+            .remedy("Free space on the disk that holds the inbox, or enlarge that disk.");
+    }
     let kind = if inbox.parent.is_distributed() {
         ProblemKind::Insert
     } else {
@@ -189,6 +199,17 @@ fn failed_insert_problem(inbox: &Inbox, error: &Error, inboxd: &Command) -> Prob
         .detail("A test of the inbox has failed:")
         .caused_by(error)
         .remedy("Remove the cause that the error names.")
+}
+
+fn failed_redelivery_problem(error: &Error) -> Problem {
+    let summary = "redeliveries of some stored messages fail";
+    Problem::warning(ProblemKind::TestInsert, summary)
+        .detail(
+            "New messages are accepted. But older rows violate a constraint that was added as \
+             `not valid`, so their duplicates get this error instead of being skipped:",
+        )
+        .caused_by(error)
+        .remedy("Update those rows so that they satisfy the constraint, or let them expire.")
 }
 
 /// Reports the error that ended the last run, unless a known problem quotes it already.

@@ -6,7 +6,7 @@ use std::time::Duration;
 use chrono::{DateTime, Utc};
 
 use super::{
-    OpenProblem, Role, Script, Session, Sql, citus,
+    OpenProblem, Role, Script, Session, Sql, ToSql, citus,
     ddl::partitions,
     guard, sql, sql_file,
     store::problems::{self, UNKNOWN_TIME},
@@ -21,35 +21,88 @@ const LOCK_TIMEOUT: Duration = Duration::from_millis(20);
 
 const STATEMENT_TIMEOUT: Duration = Duration::from_secs(2);
 
+/// The latest message is looked for in this many pages at the end of a partition. That is 1 MB, and
+/// twice as much as PostgreSQL adds to a table at once.
+const LAST_PAGES: u32 = 128;
+
 pub(crate) enum TestOutcome {
-    /// The test found no fault, or need not or cannot be run on this inbox.
+    /// The test found no fault, or cannot be run on this inbox.
     Passed,
-    /// The test timed out or met a lock. `blockers::find_insert_blockers` reports long-held locks.
+    /// An older stored message violates a constraint, but the latest one does not.
+    RedeliveriesFail(Error),
+    /// The test was not due, timed out or met a lock. `blockers::find_insert_blockers` reports
+    /// long-held locks.
     Skipped,
 }
 
 /// Whether this session may run the test insert. A superuser does not test another role's table,
-/// because the insert runs that role's triggers.
+/// because the insert runs that role's triggers. Forced row-level security may refuse the owner's
+/// insert and accept those of consumers, so the test would prove nothing.
 pub(crate) fn may_test(session: &Session, inbox: &Inbox) -> bool {
-    let owner = &inbox.parent.owner;
+    let table = &inbox.parent;
     let login = &session.backend.login;
-    owner.is_available && (!login.is_superuser || login.name == owner.name)
+    let may_act_as_owner =
+        table.owner.is_available && (!login.is_superuser || login.name == table.owner.name);
+    may_act_as_owner && !(table.has_row_security && table.forces_row_security)
+}
+
+/// Fails if the server cannot write to the disk of this tablespace, or else of the database. It
+/// runs no code of a user, so any role may send it.
+pub(crate) async fn test_disk(
+    session: &mut Session,
+    tablespace: Option<&Identifier>,
+) -> Result<()> {
+    let tablespace = tablespace.map_or(sql!("''"), ToSql::to_sql);
+    let test = sql!(sql_file!("guard/test_disk"), tablespace);
+    let script =
+        Script::transaction(Role::Login, vec![test]).with_timeouts(LOCK_TIMEOUT, STATEMENT_TIMEOUT);
+    match session.execute(&script).await {
+        // A slow disk is not a full one.
+        Err(error) if error.kind == ErrorKind::Busy => Ok(()),
+        result => result,
+    }
 }
 
 /// Runs the test insert, and returns its error if it fails. If a duplicate was accepted, it also
 /// records an exposure, and makes the guard search all days.
+///
+/// An old row can violate a constraint that was added as `not valid`, which says nothing about new
+/// messages. In that case a second test, with the latest message, decides whether inserts fail.
 pub(crate) async fn test_insert(
     session: &mut Session,
     inbox: &Inbox,
     now: DateTime<Utc>,
 ) -> Result<TestOutcome> {
-    // Forced row-level security may refuse the owner's insert, so the test would prove nothing.
-    if inbox.parent.has_row_security && inbox.parent.forces_row_security {
-        return Ok(TestOutcome::Passed);
-    }
+    let days = sampled_days(inbox, now);
+    let any_message = find_any_message_sql(inbox, &days);
+    let violation = match insert_again(session, inbox, any_message.clone()).await {
+        Ok(outcome) => return Ok(outcome),
+        Err(error) => error,
+    };
+    let Some(constraint_type) = violation.violated_constraint_type() else {
+        return Err(violation);
+    };
 
+    // A test without a row would pass, so it falls back on the row that has failed.
+    let mut latest_message: Vec<Sql> = days
+        .iter()
+        .map(|day| find_latest_message_sql(inbox, day, constraint_type))
+        .collect();
+    latest_message.extend(any_message);
+    match insert_again(session, inbox, latest_message).await? {
+        TestOutcome::Passed => Ok(TestOutcome::RedeliveriesFail(violation)),
+        outcome => Ok(outcome),
+    }
+}
+
+/// Inserts the first row that one of the `searches` finds, and rolls that back.
+async fn insert_again(
+    session: &mut Session,
+    inbox: &Inbox,
+    searches: Vec<Sql>,
+) -> Result<TestOutcome> {
     let role = Role::owner(&inbox.parent.owner);
-    let script = Script::transaction(role, vec![test_insert_sql(inbox, now)])
+    let script = Script::transaction(role, vec![test_insert_sql(inbox, searches)])
         .with_timeouts(LOCK_TIMEOUT, STATEMENT_TIMEOUT);
     match session.execute(&script).await {
         Ok(()) => Ok(TestOutcome::Passed),
@@ -100,7 +153,7 @@ fn report_exposure_sql(inbox: &Inbox, error: &Error) -> Vec<Sql> {
 }
 
 /// Builds the test insert, which repeats a stored row if it finds one.
-fn test_insert_sql(inbox: &Inbox, now: DateTime<Utc>) -> Sql {
+fn test_insert_sql(inbox: &Inbox, searches: Vec<Sql>) -> Sql {
     let columns: Vec<&Identifier> = inbox
         .parent
         .columns
@@ -109,9 +162,6 @@ fn test_insert_sql(inbox: &Inbox, now: DateTime<Utc>) -> Sql {
         .map(|column| &column.name)
         .collect();
     let values = columns.iter().map(|name| sql!("sample.{name}", name));
-    let samples = sampled_days(inbox, now)
-        .into_iter()
-        .map(|day| find_sample_sql(inbox, day));
     // The columns for the second insert, which has no rows and only tests `on conflict do nothing`.
     let empty_insert_columns = match citus::routing_columns(inbox) {
         Some(columns) => columns,
@@ -124,14 +174,13 @@ fn test_insert_sql(inbox: &Inbox, now: DateTime<Utc>) -> Sql {
         guard = inbox.object_names().guard().name,
         nulls = vec![sql!("null"); empty_insert_columns.len()],
         named = empty_insert_columns,
-        find_sample = Sql::join(samples, "\n"),
+        find_sample = Sql::join(searches, "\n"),
         values = Sql::join(values, ", "),
         columns,
     )
 }
 
-/// The days in which to look for a stored row, the newest first. With a guard, today comes last,
-/// because its rows do not test the guard.
+/// The days in which to look for a stored row, the newest first.
 fn sampled_days(inbox: &Inbox, now: DateTime<Utc>) -> Vec<&Partition> {
     // Citus cannot lock a row across shards.
     if inbox.parent.is_distributed() {
@@ -142,11 +191,46 @@ fn sampled_days(inbox: &Inbox, now: DateTime<Utc>) -> Vec<&Partition> {
         .filter(|day| inbox.has_begun(day, now) && inbox.policy().retains(day, now))
         .collect();
     days.reverse();
-    if inbox.guard.is_some() && !days.is_empty() {
-        // Move today from the front to the end.
-        days.rotate_left(1);
-    }
     days
+}
+
+/// Returns the searches for any stored row. With a guard, today comes last, because its rows do not
+/// test the guard.
+fn find_any_message_sql(inbox: &Inbox, days: &[&Partition]) -> Vec<Sql> {
+    let mut searches: Vec<Sql> = days.iter().map(|day| find_sample_sql(inbox, day)).collect();
+    if inbox.guard.is_some() && !searches.is_empty() {
+        searches.rotate_left(1);
+    }
+    searches
+}
+
+/// Like [`find_sample_sql`], but picks the row that was written last. It reads only the end of the
+/// partition, however large that is.
+///
+/// It finds nothing unless the inbox has a `not valid` constraint of this type. A duplicate is
+/// refused before its foreign keys are checked, so for those the row must be newer than the key.
+fn find_latest_message_sql(inbox: &Inbox, day: &Partition, constraint_type: &str) -> Sql {
+    sql!(
+        "if not found then
+           select * into sample from only {day} as stored
+           where row({key}) is not null and stored.ctid >= (
+             select format('(%s,0)', greatest(0,
+               pg_relation_size({day_name}) / current_setting('block_size')::int - {LAST_PAGES}
+             ))::tid
+           ) and exists (
+             select from pg_constraint as added
+             where conrelid = {table} and contype = {constraint_type} and not convalidated
+               and (contype <> 'f' or age(added.xmin) > age(stored.xmin))
+           )
+           order by age(stored.xmin), stored.ctid desc limit 1 for update skip locked;
+         end if;",
+        day = day.name,
+        day_name = day.name.quoted(),
+        key = inbox.key.names(),
+        table = inbox.parent.oid,
+        constraint_type,
+        LAST_PAGES,
+    )
 }
 
 /// Returns the PL/pgSQL that picks a stored row of `day`, unless one was found already. It locks

@@ -6,5 +6,6 @@ mod incidents;
 mod numbers;
 mod sabotage;
 mod stalls;
+mod test_inserts;
 mod verdict;
 pub(crate) mod webhook;

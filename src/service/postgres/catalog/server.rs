@@ -23,6 +23,8 @@ pub(crate) struct ServerState {
     pub(crate) lacks_standby: bool,
     /// The setting `track_counts`.
     pub(crate) counts_rows: bool,
+    /// The number of transactions in this database that were rolled back.
+    pub(crate) rollbacks: i64,
     /// The setting `max_locks_per_transaction`.
     pub(crate) locks_per_connection: u64,
     /// The setting `max_connections`.
@@ -57,6 +59,8 @@ pub(crate) async fn server_state(session: &mut Session) -> Result<ServerState> {
              and not exists (select from pg_stat_replication where (sync_priority > 0) is not false)
              as lacks_standby,
            current_setting('track_counts')::boolean as counts_rows,
+           (select pg_stat_get_db_xact_rollback(oid) from pg_database
+            where datname = current_database()) as rollbacks,
            current_setting('max_locks_per_transaction')::int as locks_per_connection,
            current_setting('max_connections')::int as connections"
     );

@@ -1,0 +1,159 @@
+//! Faults that only a test insert or the test of the disk can find.
+
+use std::{path::PathBuf, process::Command};
+
+use chrono::TimeDelta;
+use serde_json::json;
+
+use crate::support::scenario::{Scenario, attempt, insert};
+
+/// Makes every insert fail as on a full disk, while the table `full_disk` has a row. Adding that
+/// row changes nothing in the catalog.
+const FAIL_ON_DEMAND: &str = "
+    create table full_disk ();
+    create function fail() returns trigger language plpgsql as $$ begin
+        if exists (table public.full_disk) then raise disk_full; end if;
+        return null;
+    end $$;
+    create trigger fail before insert on inbox execute function fail()";
+
+/// A small file system, which is unmounted when this is dropped.
+struct SmallDisk(PathBuf);
+
+impl SmallDisk {
+    /// Returns `None` if the test is not allowed to mount a file system.
+    fn mount(scenario: &Scenario) -> Option<Self> {
+        let folder = scenario.server.folder.join("disk");
+        std::fs::create_dir(&folder).unwrap();
+        let mount = Command::new("mount")
+            .args(["-t", "tmpfs", "-o", "size=4m,uid=nobody", "tmpfs"])
+            .arg(&folder)
+            .output();
+        let is_mounted = mount.is_ok_and(|output| output.status.success());
+        is_mounted.then(|| Self(folder))
+    }
+}
+
+impl Drop for SmallDisk {
+    fn drop(&mut self) {
+        let _ = Command::new("umount").arg("--lazy").arg(&self.0).status();
+    }
+}
+
+#[tokio::test]
+async fn a_full_disk_is_failing_after_a_minute_although_a_small_row_would_still_fit() {
+    let scenario = Scenario::inbox().await;
+    let allow_long_topics = "alter table inbox alter topic type text";
+    scenario.app.execute(allow_long_topics).await;
+    scenario.app.execute(FAIL_ON_DEMAND).await;
+    let disk = SmallDisk::mount(&scenario);
+    if let Some(SmallDisk(folder)) = &disk {
+        let script = format!(
+            "create tablespace small owner app location '{}';
+             alter table inbox set tablespace small;
+             alter table inbox_2027_03_01 set tablespace small",
+            folder.display()
+        );
+        scenario.admin.psql(&script).await.unwrap();
+    }
+    let service = scenario.serve().await;
+    service.wait_for_verdict("healthy").await;
+
+    match &disk {
+        Some(disk) => drop(std::fs::write(disk.0.join("filler"), vec![0; 5_000_000])),
+        None => scenario.app.execute("insert into full_disk select").await,
+    }
+    // Four of these rows fill the partition's only page, and leave room for the test's small row.
+    let large_messages =
+        "insert into inbox select gen_random_uuid(), repeat('x', 1700) from generate_series(1, 5)";
+    let result = attempt(&scenario.app, large_messages).await;
+    assert_eq!(result, Err("53100".into()));
+
+    scenario.server.clock.step(TimeDelta::minutes(1));
+    let status = service.wait_for_verdict("failing").await;
+    let problem = &status["problems"][0];
+    assert_eq!(problem["title"], "inbox: the disk is full");
+    assert!(problem["remedy"].as_str().unwrap().contains("Free space"));
+    assert_eq!(service.send("GET", "/healthz").await.status(), 503);
+
+    match &disk {
+        Some(disk) => std::fs::remove_file(disk.0.join("filler")).unwrap(),
+        None => scenario.app.execute("delete from full_disk").await,
+    }
+    service.wait_for_verdict("healthy").await;
+}
+
+#[tokio::test]
+async fn the_test_insert_is_repeated_when_messages_stop_and_after_ten_minutes_without_any() {
+    let scenario = Scenario::inbox().await;
+    scenario.app.execute(FAIL_ON_DEMAND).await;
+    let service = scenario.serve().await;
+    let clock = &scenario.server.clock;
+
+    for (messages, minutes) in [(insert(2), 1), (String::new(), 10)] {
+        service.wait_for_verdict("healthy").await;
+        // The session ends at once, so that the server counts its message without a delay.
+        let fault = format!("{messages}; insert into full_disk select");
+        attempt(&scenario.app, &fault).await.unwrap();
+        clock.step(TimeDelta::minutes(minutes));
+        service.wait_for_verdict("failing").await;
+        scenario.app.execute("delete from full_disk").await;
+    }
+}
+
+#[tokio::test]
+async fn a_constraint_that_only_older_rows_violate_is_a_warning() {
+    for constraint in [
+        "check (topic = 'new')",
+        "foreign key (topic) references topics",
+    ] {
+        let scenario = Scenario::inbox().await;
+        scenario.live_days(1).await;
+        assert_eq!(scenario.deliver(2).await, Ok(1));
+        let migration = format!(
+            "create table topics (name text primary key); insert into topics values ('new');
+             alter table inbox add constraint mine {constraint} not valid"
+        );
+        // Before PostgreSQL 18, a partitioned table cannot have a foreign key that is `not valid`.
+        if attempt(&scenario.app, &migration).await == Err("42809".into()) {
+            continue;
+        }
+        assert_eq!(scenario.problems().await, ["inbox: inserts fail"]);
+
+        let new_message = insert(3).replace("'test'", "'new'");
+        assert_eq!(attempt(&scenario.app, &new_message).await, Ok(1));
+        assert!(scenario.deliver(1).await.is_err());
+        let status = scenario.inboxd(&["status"]).run().await;
+        assert_eq!(status.code, Some(1), "{status:?}");
+        for text in ["redeliveries of some stored messages fail", "mine"] {
+            assert!(status.stdout.contains(text), "{status:?}");
+        }
+
+        scenario.app.execute("update inbox set topic = 'new'").await;
+        assert_eq!(scenario.problems().await, [""; 0]);
+    }
+}
+
+#[tokio::test]
+async fn a_constraint_that_a_trigger_violates_for_every_new_message_is_failing() {
+    let scenario = Scenario::inbox().await;
+    scenario.live_days(1).await;
+    assert_eq!(scenario.deliver(2).await, Ok(1));
+    // A duplicate of today fires no such trigger, so a test with the latest message would pass.
+    let audit = "create table audit (topic text check (topic <> 'test'));
+        create function note() returns trigger language plpgsql as
+            'begin insert into public.audit values (new.topic); return null; end';
+        create trigger note after insert on inbox for each row execute function note()";
+    scenario.app.execute(audit).await;
+    assert_eq!(scenario.problems().await[0], "inbox: inserts fail");
+}
+
+#[tokio::test]
+async fn an_inbox_with_forced_row_security_is_listed_as_untested() {
+    let scenario = Scenario::inbox_with(&["--partition-by=message_id"]).await;
+    let force = "alter table inbox enable row level security, force row level security;
+        create policy nothing on inbox with check (false)";
+    scenario.app.execute(force).await;
+    let status = &scenario.run().await.json()["status"];
+    assert_eq!(status["untested"], json!(["public.inbox"]));
+}
