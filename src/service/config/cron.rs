@@ -50,6 +50,14 @@ impl TryFrom<String> for Cron {
         let cron = parser
             .parse(&with_seconds(&text))
             .map_err(|_| invalid("is not a cron pattern"))?;
+        if restricts_both_day_fields(&text) {
+            return Err(
+                "it restricts both the day of the month and the day of the week. Standard \
+                cron fires when either matches, but inboxd would fire only when both do; set one \
+                of them to *"
+                    .into(),
+            );
+        }
         if next_occurrence(&cron, DateTime::UNIX_EPOCH).is_none() {
             return Err(invalid("never fires"));
         }
@@ -77,6 +85,26 @@ fn with_seconds(pattern: &str) -> String {
     } else {
         pattern.to_owned()
     }
+}
+
+/// Whether standard cron would read the pattern differently. If either day field begins with `*`,
+/// it too requires that both match.
+fn restricts_both_day_fields(pattern: &str) -> bool {
+    let pattern = with_seconds(pattern);
+    let fields: Vec<&str> = pattern.split_whitespace().collect();
+    let [
+        _second,
+        _minute,
+        _hour,
+        day_of_month,
+        _month,
+        day_of_week,
+        ..,
+    ] = fields[..]
+    else {
+        return false;
+    };
+    !day_of_month.starts_with(['*', '?']) && !day_of_week.starts_with(['*', '?'])
 }
 
 /// The first time after `after` at which the pattern fires. `None` if it never does.

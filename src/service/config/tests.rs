@@ -130,6 +130,17 @@ fn a_schedule_has_five_or_six_fields_and_must_fire() {
 }
 
 #[test]
+fn a_schedule_restricts_at_most_one_day_field() {
+    let parse = |cron: &str| Cron::try_from(cron.to_owned());
+    for accepted in ["0 3 1,15 * *", "0 3 * * SUN", "0 3 ? * 0", "0 3 */2 * 1-5"] {
+        parse(accepted).unwrap();
+    }
+    for refused in ["0 3 1,15 * 0", "0 0 3 1-7 * MON"] {
+        assert!(parse(refused).unwrap_err().contains("restricts both"));
+    }
+}
+
+#[test]
 fn the_example_in_deploy_changes_nothing_and_shows_the_defaults() {
     let example = include_str!("../../../deploy/inboxd.toml");
     assert_eq!(
