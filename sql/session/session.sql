@@ -3,6 +3,13 @@
 set statement_timeout = {STATEMENT_TIMEOUT};
 set lock_timeout = {LOCK_TIMEOUT};
 set search_path = pg_catalog, pg_temp;
+-- This setting exists from PostgreSQL 17 on.
+select set_config('transaction_timeout', '0', false)
+where current_setting('transaction_timeout', true) is not null;
+set exit_on_error = off;
+set array_nulls = on;
+-- inboxd recognises its own sessions by this name. A pooler may have changed it.
+set application_name = inboxd;
 set default_transaction_isolation = 'read committed';
 set standard_conforming_strings = on;
 set client_min_messages = warning;

@@ -237,6 +237,8 @@ async fn odd_settings_of_the_role_change_nothing() {
         "search_path = nowhere",
         "statement_timeout = 1",
         "default_transaction_isolation = serializable",
+        "exit_on_error = on",
+        "array_nulls = off",
     ] {
         scenario
             .admin
@@ -249,6 +251,25 @@ async fn odd_settings_of_the_role_change_nothing() {
     );
     assert_eq!(scenario.run().await.steps(), [""; 0]);
     assert_eq!(attempt(&scenario.admin, &insert(1)).await, Ok(1));
+}
+
+#[tokio::test]
+async fn a_session_has_no_transaction_timeout_and_ignores_the_application_name_in_the_url() {
+    let scenario = Scenario::empty().await;
+    assert!(scenario.app.url.ends_with("application_name=app"));
+    let require_settings = "
+        do $$ begin
+            alter role app set transaction_timeout = '1h';
+        exception when undefined_object then  -- before PostgreSQL 17
+        end $$;
+        create function require_settings() returns event_trigger language plpgsql as $$ begin
+            assert current_setting('application_name') = 'inboxd', 'wrong name';
+            assert coalesce(current_setting('transaction_timeout', true), '0') = '0', 'timeout';
+        end $$;
+        create event trigger require_settings on ddl_command_start
+        execute function require_settings()";
+    scenario.admin.execute(require_settings).await;
+    scenario.ok(&["init"]).await;
 }
 
 #[tokio::test]

@@ -25,14 +25,7 @@ const VARIABLES: [(&str, &str); 15] = [
     ("sslcrl", "PGSSLCRL"),
 ];
 
-const PASSED_TO_SQLX: &[&str] = &[
-    "user",
-    "dbname",
-    "options",
-    "sslcert",
-    "sslkey",
-    "application_name",
-];
+const PASSED_TO_SQLX: &[&str] = &["user", "dbname", "options", "sslcert", "sslkey"];
 const READ_HERE: &[&str] = &[
     "host",
     "port",
@@ -42,8 +35,10 @@ const READ_HERE: &[&str] = &[
     "connect_timeout",
 ];
 
-/// Accepted but ignored: inboxd sets its own encoding and timeouts, and picks the writable host.
+/// Accepted but ignored: inboxd sets its own name, encoding and timeouts, and picks the writable
+/// host.
 const WITHOUT_EFFECT: &[&str] = &[
+    "application_name",
     "client_encoding",
     "fallback_application_name",
     "load_balance_hosts",
