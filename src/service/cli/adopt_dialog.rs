@@ -15,7 +15,7 @@ use crate::service::{
     adopt::{Adoption, AdoptionPlan, Readiness, Report, Undo, Undone, step_progress},
     format,
     health::Snapshot,
-    inbox::{PartitionBy, QualifiedName},
+    inbox::{Parent, PartitionBy, QualifiedName},
     postgres::{Session, catalog},
     run::{Context, command::Command, control_schema},
 };
@@ -122,26 +122,45 @@ pub(super) async fn cancel_undo(context: &Context, options: &Adopt) -> Result<Co
     Ok(undo.context)
 }
 
-/// The one table that the settings name, or else `public.inbox`.
-async fn choose_table(context: &Context) -> Result<QualifiedName> {
+/// The one table that the settings name, or else `public.inbox`. If that does not exist, an undo
+/// takes the only inbox of the database.
+async fn choose_table(context: &Context, options: &Adopt) -> Result<QualifiedName> {
     match context.scope.named_tables().as_slice() {
-        [name] => Ok(name.clone()),
-        [] => {
-            let name = QualifiedName::default_inbox();
-            let mut session = context.database.connect().await?;
-            let table = catalog::find_table(&mut session, &name).await?;
-            ensure!(
-                table.is_some(),
-                "there is no table {name}: name yours with --inbox"
-            );
-            Ok(name)
-        }
+        [] => {}
+        [name] => return Ok(name.clone()),
         _ => bail!("the settings name several tables: add --inbox"),
+    }
+
+    // `public.inbox` comes first even if it is an ordinary table. Otherwise the repetition of its
+    // undo would convert another inbox.
+    let name = QualifiedName::default_inbox();
+    let mut session = context.database.connect().await?;
+    if catalog::find_table(&mut session, &name).await?.is_some() {
+        return Ok(name);
+    }
+
+    let mut inboxes = Vec::new();
+    if options.undo {
+        let tables = catalog::tables(&mut session, &[]).await?.tables;
+        inboxes.extend(
+            tables
+                .into_iter()
+                .filter(Parent::is_managed)
+                .map(|table| table.name),
+        );
+    }
+    match inboxes.as_slice() {
+        [] => bail!("there is no table {name}: name yours with --inbox"),
+        [only] => Ok(only.clone()),
+        several => bail!(
+            "there are several inboxes: add --inbox with one of {}",
+            format::list(several)
+        ),
     }
 }
 
 async fn prepare_adoption(context: &Context, options: &Adopt) -> Result<Adoption> {
-    let name = choose_table(context).await?;
+    let name = choose_table(context, options).await?;
     Ok(Adoption {
         invocation: invocation(),
         settings: context.scope.settings_for(&name),
@@ -166,7 +185,7 @@ fn invocation() -> Command {
 }
 
 async fn prepare_undo(context: &Context, options: &Adopt) -> Result<Undo> {
-    let name = choose_table(context).await?;
+    let name = choose_table(context, options).await?;
     let mut context = context.clone().limited_to(Some(name.clone()));
     // An undo must not change the policy.
     context.scope.settings = Default::default();

@@ -342,10 +342,19 @@ async fn unmanage_fails_if_it_cannot_remove_the_markers() {
 }
 
 #[tokio::test]
-async fn a_user_who_names_no_table_is_told_the_flag() {
+async fn an_undo_without_a_name_takes_the_only_inbox_or_asks_for_the_flag() {
     let scenario = Scenario::empty().await;
-    let output = scenario.inboxd(&["adopt", "--undo"]).run().await;
-    output.fails(1, "name yours with --inbox");
+    let undo = async || scenario.inboxd(&["adopt", "--undo"]).run().await;
+    undo().await.fails(1, "name yours with --inbox");
+
+    for name in ["--inbox=events", "--inbox=orders"] {
+        scenario.ok(&["init", "--ahead=1", name]).await;
+    }
+    undo().await.fails(1, "public.events, public.orders");
+
+    scenario.ok(&["unmanage", "--inbox=orders"]).await;
+    let output = undo().await.success().stdout;
+    assert!(output.contains("public.events is an ordinary table"));
 }
 
 #[tokio::test]
