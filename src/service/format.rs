@@ -78,31 +78,32 @@ pub(crate) fn bytes(bytes: i64) -> String {
     ByteSize(bytes.unsigned_abs()).display().si().to_string()
 }
 
-/// Formats a setting such as the retention in whole days, or else in hours: `7 days`, `36 hours`.
-/// A part of an hour is rounded up.
+/// Formats a setting such as the retention, in the largest unit that divides it: `60 days`,
+/// `36 hours` or `0 seconds`.
 pub(crate) fn duration(duration: Duration) -> String {
-    let hours = duration.as_secs().div_ceil(SECONDS_PER_HOUR);
-    if hours.is_multiple_of(HOURS_PER_DAY) {
-        count(hours / HOURS_PER_DAY, "day")
-    } else {
-        count(hours, "hour")
-    }
+    let (number, unit) = in_largest_unit(duration);
+    count(number, unit)
 }
 
-/// Formats a duration as the value of a flag, in the largest unit that divides it: `7d` or `36h`.
+/// Like [`duration`], but as the value of a flag: `7d` or `36h`.
 pub(crate) fn duration_argument(duration: Duration) -> String {
+    let (number, unit) = in_largest_unit(duration);
+    format!("{number}{}", &unit[..1])
+}
+
+fn in_largest_unit(duration: Duration) -> (u64, &'static str) {
     let seconds = duration.as_secs();
     let units = [
-        ("d", SECONDS_PER_DAY),
-        ("h", SECONDS_PER_HOUR),
-        ("m", SECONDS_PER_MINUTE),
+        ("day", SECONDS_PER_DAY),
+        ("hour", SECONDS_PER_HOUR),
+        ("minute", SECONDS_PER_MINUTE),
     ];
     for (unit, length) in units {
         if seconds >= length && seconds.is_multiple_of(length) {
-            return format!("{}{unit}", seconds / length);
+            return (seconds / length, unit);
         }
     }
-    format!("{seconds}s")
+    (seconds, "second")
 }
 
 /// Lists the first three items and counts the rest: `a, b, c and 2 more`.

@@ -8,6 +8,7 @@ use serde::{Deserialize, Serialize};
 use strum::Display;
 
 use super::{Identifier, Partition};
+use crate::service::{duration, format};
 
 const DAY: Duration = Duration::from_secs(24 * 60 * 60);
 /// PostgreSQL truncates longer names.
@@ -117,7 +118,7 @@ impl Policy {
         self.expires_at(partition).is_none_or(|end| now < end)
     }
 
-    /// Describes a change, such as `retention changes from "30days" to "7days"`. `None` if the two
+    /// Describes a change, such as `retention changes from 30 days to 7 days`. `None` if the two
     /// policies are equal.
     pub(crate) fn differences_from(&self, old: &Self) -> Option<String> {
         let old = serde_json::json!(old);
@@ -125,7 +126,8 @@ impl Policy {
         let mut changes = Vec::new();
         for (key, value) in new.as_object()? {
             if old[key] != *value {
-                changes.push(format!("{key} changes from {} to {value}", old[key]));
+                let (from, to) = (value_text(key, &old[key]), value_text(key, value));
+                changes.push(format!("{key} changes from {from} to {to}"));
             }
         }
         if changes.is_empty() {
@@ -156,6 +158,15 @@ impl Policy {
         }
         invalid
     }
+}
+
+/// Formats the JSON value of a setting. In JSON, 60 days are `1month 29days 13h 26m 24s`.
+fn value_text(setting: &str, value: &serde_json::Value) -> String {
+    if !matches!(setting, "retention" | "removal_delay") {
+        return value.to_string();
+    }
+    let length = value.as_str().and_then(|text| duration::parse(text).ok());
+    length.map_or("unknown".into(), format::duration)
 }
 
 fn is_valid_partition_schema(name: &str) -> bool {

@@ -218,9 +218,10 @@ mod tests {
             check brief(settings.apply_to(&old).differences_from(&old));
 
             unchanged() => "";
-            settings.retention = Some(2 * DAY) => r#"retention changes from "3days" to "2days""#;
+            settings.retention = Some(60 * DAY) => "retention changes from 3 days to 60 days";
             settings.ahead = Some(5) => "ahead changes from 2 to 5";
-            settings.removal_delay = Some(HOUR) => r#"removal_delay changes from "1day" to "1h""#;
+            settings.removal_delay = Some(HOUR / 2)
+                => "removal_delay changes from 1 day to 30 minutes";
             settings.on_expiry = Some(OnExpiry::Keep)
                 => r#"on_expiry changes from "drop" to "keep""#;
             settings.consumer_roles = Some(vec![" mail ".into(), String::new()])

@@ -48,7 +48,7 @@ async fn the_command_warns_of_a_file_or_a_variable_that_will_override_it() {
         change().env("INBOXD_RETENTION", "30d"),
     ] {
         let text = program.run().await.success().stdout;
-        assert!(text.contains(r#"from "20days" to "30days""#), "{text}");
+        assert!(text.contains("from 20 days to 30 days"), "{text}");
         assert_eq!(retentions(&scenario).await, ["20days"]);
     }
 
