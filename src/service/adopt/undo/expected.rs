@@ -139,15 +139,18 @@ fn merge_descriptions(
         table.set(part.clone());
     }
 
-    // An inbox gets the identity of its table, except that it cannot use an index.
     match inbox.sole_definition(Kind::ReplicaIdentity) {
+        // A run has set `full` for a publication, so the recorded identity comes back.
         FULL if full_set_by == FullSetBy::Run => {
             table.remove_where(|part| part.kind == Kind::ReplicaIdentity);
             for part in recorded.of_kind(Kind::ReplicaIdentity) {
                 table.set(part.clone());
             }
         }
+        // The user has chosen `full` or `nothing`, which replaces a recorded identity index.
         Some(_) => table.remove_where(|part| part.kind == Kind::IdentityIndex),
+        // The inbox has `default`, which replaces a recorded `full` or `nothing`. A recorded index
+        // stays, because an inbox cannot use one, and shows `default` in its place.
         None => table.remove_where(|part| part.kind == Kind::ReplicaIdentity),
     }
     table

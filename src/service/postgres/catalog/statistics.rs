@@ -129,7 +129,7 @@ impl Request {
             if day.range.contains(inbox.insert_time(now)) {
                 self.add_with_size(day.oid);
             } else {
-                self.add_if_changed(day.oid, known.get(&day.oid));
+                self.add_with_last_counters(day.oid, known.get(&day.oid));
             }
         }
         for filter in inbox.parent.filters() {
@@ -144,7 +144,7 @@ impl Request {
     }
 
     /// Adds a table that the query skips if its counters are still those of `last`.
-    fn add_if_changed(&mut self, table: u32, last: Option<&Statistics>) {
+    fn add_with_last_counters(&mut self, table: u32, last: Option<&Statistics>) {
         self.tables.push(table);
         self.changes.push(last.map(Statistics::change_counter));
     }
