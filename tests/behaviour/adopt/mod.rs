@@ -2,6 +2,7 @@
 
 mod dry_run;
 mod evidence;
+mod keys;
 mod packages;
 mod under_load;
 mod undo;
@@ -22,6 +23,14 @@ async fn table_with_a_message() -> Scenario {
         .execute(&format!("{TABLE}; {}", insert(1)))
         .await;
     scenario
+}
+
+/// Runs the printed command that contains `word` in a shell.
+async fn paste(scenario: &Scenario, text: &str, word: &str) -> String {
+    let mut commands = text.split('`').filter(|part| part.starts_with("inboxd "));
+    let command = commands.find(|command| command.contains(word)).expect(text);
+    let script = format!("echo y | {command}");
+    crate::support::succeeded(scenario.shell(&script, &[("INBOXD_WATCH", "0s")]).await)
 }
 
 const RICH_TABLE: &str = "
@@ -65,6 +74,7 @@ async fn grants_checks_keys_policies_and_sequences_follow_to_the_new_days() {
             "--retention=2d",
             "--removal-delay=0s",
             "--subscribers-ready",
+            "--key=message_id",
         ])
         .await;
     let orders = scenario.admin.as_role("orders");
@@ -122,7 +132,7 @@ async fn an_interrupted_adoption_has_no_deadline() {
 async fn of_a_key_that_a_partitioned_table_has_twice_only_one_row_moves() {
     let scenario = Scenario::empty().await;
     let partman = "create schema partman; create extension pg_partman schema partman;
-        create table inbox (id serial, message_id uuid, topic text,
+        create table inbox (id serial, message_id uuid not null, topic text,
             at timestamptz default clock_timestamp(), primary key (id, at), unique (at, message_id))
             partition by range (at);
         select partman.create_parent('public.inbox', 'at', 'native', 'daily')";
@@ -332,10 +342,19 @@ async fn unmanage_fails_if_it_cannot_remove_the_markers() {
 }
 
 #[tokio::test]
-async fn a_user_who_names_no_table_is_told_the_flag() {
+async fn an_undo_without_a_name_takes_the_only_inbox_or_asks_for_the_flag() {
     let scenario = Scenario::empty().await;
-    let output = scenario.inboxd(&["adopt", "--undo"]).run().await;
-    output.fails(1, "name yours with --inbox");
+    let undo = async || scenario.inboxd(&["adopt", "--undo"]).run().await;
+    undo().await.fails(1, "name yours with --inbox");
+
+    for name in ["--inbox=events", "--inbox=orders"] {
+        scenario.ok(&["init", "--ahead=1", name]).await;
+    }
+    undo().await.fails(1, "public.events, public.orders");
+
+    scenario.ok(&["unmanage", "--inbox=orders"]).await;
+    let output = undo().await.success().stdout;
+    assert!(output.contains("public.events is an ordinary table"));
 }
 
 #[tokio::test]
