@@ -12,7 +12,7 @@ use std::{env, time::Duration};
 use anyhow::Context;
 use inboxd::consumer::{
     Failure, HandlerTransaction, Inbox,
-    broker::{Consumer, Delivery, IdSource, NatsSource},
+    broker::{Consumer, Delivery, IdSource, NatsSource, async_nats},
 };
 use serde::Deserialize;
 use sqlx::postgres::PgPoolOptions;

@@ -49,11 +49,16 @@
 //!
 //! # Features
 //!
+//! These are the dependencies that the examples for brokers need:
+//!
 //! ```toml
 //! anyhow = "1"
-//! inboxd = { path = "../inboxd", default-features = false, features = ["kafka"] }
+//! inboxd = { path = "../inboxd", default-features = false, features = ["rabbitmq"] }
+//! serde = { version = "1", features = ["derive"] }
+//! serde_json = "1"
 //! sqlx = { version = "0.9", features = ["postgres", "runtime-tokio", "tls-rustls"] }
 //! tokio = { version = "1", features = ["full"] }
+//! tracing-subscriber = "0.3"
 //! ```
 //!
 //! | feature | adds |

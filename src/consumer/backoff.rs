@@ -2,6 +2,9 @@
 
 use std::time::Duration;
 
+/// Waits are capped at one year, so that adding one to the current time cannot overflow.
+pub(super) const LONGEST_WAIT: Duration = Duration::from_secs(365 * 24 * 3_600);
+
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Backoff {
     pub(super) first: Duration,

@@ -1,8 +1,9 @@
-//! Splits a batch that has failed, so that only the message at fault fails in the end.
+//! Decides whether and how a failed batch is split, so that only the message at fault fails in the
+//! end. Both `Inbox::process_batch` and the consumers for brokers follow it.
 
 use std::ops::Range;
 
-use super::{kind::ErrorKind, retry_rules::Blame};
+use super::{error::Error, kind::ErrorKind, retry_rules::Blame};
 
 /// Returns the parts in which a failed batch is tried again. The message whose handler has failed
 /// gets a part of its own. If that message is not known, the batch is halved.
@@ -15,13 +16,30 @@ pub(super) fn split(len: usize, culprit: Option<usize>) -> Vec<Range<usize>> {
     parts
 }
 
+/// What is known about the failure of a batch, apart from its error.
+#[derive(Clone, Copy, Default)]
+pub(super) struct Evidence {
+    /// The index of the message whose handler has failed.
+    pub(super) culprit: Option<usize>,
+    /// Whether the previous attempt has failed with the same kind of error.
+    pub(super) is_repeated: bool,
+}
+
 /// Whether the error may be caused by only some messages, so that a smaller batch could succeed.
-pub(super) fn is_worth_splitting(kind: ErrorKind) -> bool {
-    match Blame::of(kind) {
+///
+/// 1. A batch is split if a message may be at fault. It is also split after a conflict, because a
+///    smaller batch locks fewer rows.
+/// 2. After a lock wait, a postponement or a commit with an unknown outcome, it is split if the
+///    message is known or the error repeats.
+/// 3. In an outage it keeps its size. An error only looks like an outage if it repeats although the
+///    handlers are reached, as when a message crashes its session. A statement that keeps timing
+///    out may be too large.
+pub(super) fn is_worth_splitting(error: &Error, evidence: Evidence) -> bool {
+    let has_culprit = evidence.culprit.is_some();
+    match Blame::of(error.kind) {
         Blame::Message | Blame::Unclear => true,
-        // A smaller batch locks fewer rows, so it is less likely to conflict again.
-        Blame::Nobody => kind == ErrorKind::Conflict,
-        Blame::Outage => false,
+        Blame::Nobody => error.kind == ErrorKind::Conflict || has_culprit || evidence.is_repeated,
+        Blame::Outage => evidence.is_repeated && (has_culprit || error.is_statement_timeout()),
     }
 }
 

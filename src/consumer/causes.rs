@@ -28,7 +28,10 @@ pub(super) fn describe(summary: &str, error: &AnyError) -> String {
     for cause in chain(error) {
         // Skip a source whose text the previous error has already included.
         let part = cause.to_string();
-        if !previous_text.contains(&part) {
+        if text == summary && part.starts_with(summary) {
+            // A handler has passed on an error of this library, which has the same summary.
+            text.clone_from(&part);
+        } else if !previous_text.contains(&part) {
             text.push_str(": ");
             text.push_str(&part);
         }

@@ -48,6 +48,11 @@ pub(super) fn may_be_stale_statement(error: &AnyError) -> bool {
     server_error(error).is_some_and(|error| error.code() == sqlstate::FEATURE_NOT_SUPPORTED)
 }
 
+/// Whether the server has cancelled the statement, as it does after `statement_timeout`.
+pub(super) fn is_statement_timeout(error: &AnyError) -> bool {
+    server_error(error).is_some_and(|error| error.code() == sqlstate::QUERY_CANCELED)
+}
+
 /// Whether the statement itself names a table or schema that does not exist. An error from inside a
 /// trigger or a function has a context, and does not count.
 pub(super) fn is_missing_table(error: &AnyError) -> bool {

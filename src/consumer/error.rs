@@ -74,6 +74,12 @@ impl Error {
         Self::new(classify::kind_of(stage, &*cause), cause)
     }
 
+    /// Classifies the failure of one of the library's own statements, such as a claim. Do not use
+    /// `?` for those, because it takes the error for a handler's.
+    pub(super) fn from_own_statement(cause: sqlx::Error) -> Self {
+        Self::from_stage(Stage::Claim, cause)
+    }
+
     pub(super) fn misconfigured(reason: impl Into<BoxError>) -> Self {
         Self::new(ErrorKind::Misconfigured, reason)
     }
@@ -98,17 +104,24 @@ impl Error {
         causes::server_error(&*self.cause).is_some()
     }
 
+    pub(super) fn is_statement_timeout(&self) -> bool {
+        classify::is_statement_timeout(&*self.cause)
+    }
+
     /// Whether a new connection may help. It may reach a new primary, and it has no stale prepared
     /// statements.
     pub(super) fn needs_new_connection(&self) -> bool {
-        self.kind == ErrorKind::Unavailable || classify::may_be_stale_statement(&*self.cause)
+        self.kind == ErrorKind::Unavailable
+            || classify::may_be_stale_statement(&*self.cause)
+            || self.find().is_some_and(Self::needs_new_connection)
     }
 }
 
 impl From<sqlx::Error> for Error {
-    /// Classifies the error as that of one of the library's own statements, like a claim.
+    /// Classifies the error as if a handler had returned it, so that a function that returns this
+    /// type can use `?` on its own queries.
     fn from(error: sqlx::Error) -> Self {
-        Self::from_stage(Stage::Claim, error)
+        Self::from_stage(Stage::Handler, error)
     }
 }
 

@@ -264,17 +264,17 @@ impl Inbox {
                 handler(transaction, indexes)
             };
 
+            // One handler call covers the whole part, so no message can be singled out.
+            let evidence = batch::Evidence::default();
             match self.process_with_retries(pool, part, handle).await {
                 Ok(committed) => {
                     for claim in committed.claims {
                         results.push(Ok(claim.into_outcome()));
                     }
                 }
-                Err(error) if part.len() > 1 && batch::is_worth_splitting(error.kind) => {
-                    // One handler call covers the whole part, so no message can be singled out.
-                    let culprit = None;
+                Err(error) if part.len() > 1 && batch::is_worth_splitting(&error, evidence) => {
                     // Push in reverse, so that the results stay in the order of the messages.
-                    for range in batch::split(part.len(), culprit).into_iter().rev() {
+                    for range in batch::split(part.len(), evidence.culprit).into_iter().rev() {
                         parts.push(&part[range]);
                     }
                 }
@@ -517,7 +517,7 @@ async fn require_transaction(connection: &mut PgConnection) -> Result<(), Error>
     let Err(error) = connection.execute("savepoint inboxd; release inboxd").await else {
         return Ok(());
     };
-    let error = Error::from(error);
+    let error = Error::from_own_statement(error);
     if error.kind == ErrorKind::RolledBack {
         return Err(Error::misconfigured("a claim needs an open transaction"));
     }

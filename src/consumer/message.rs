@@ -5,7 +5,7 @@ use std::{collections::BTreeMap, fmt};
 use super::MessageId;
 
 /// A message as the inbox records it. [`Inbox`](super::Inbox) has an example.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub struct Message {
     /// The id of the message. It must be the same in every delivery.
     pub id: MessageId,

@@ -149,7 +149,8 @@ async fn limit_lock_timeout(
     let statement_timeout_ms: i32 = sqlx::query_scalar(STATEMENT_TIMEOUT_QUERY)
         .persistent(false)
         .fetch_one(connection)
-        .await?;
+        .await
+        .map_err(Error::from_own_statement)?;
 
     let mut limit = settings.timeout;
     // A statement timeout of 0 means that there is none.

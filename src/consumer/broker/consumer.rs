@@ -10,20 +10,22 @@ use tracing::Span;
 
 use super::{
     check,
-    circuit_breaker::CircuitBreaker,
     delivery::Delivery,
     dispatcher::Dispatcher,
     health::{Health, Status},
     id_source::IdSource,
+    pause::Pause,
     progress::Progress,
-    queue::LONGEST_WAIT,
     receiver::Receiver,
     settings::Settings,
     source::Source,
     timeouts::ANSWER_TIMEOUT,
     worker::Worker,
 };
-use crate::consumer::{BoxError, Error, HandlerTransaction, Inbox, backoff::Backoff};
+use crate::consumer::{
+    BoxError, Error, HandlerTransaction, Inbox,
+    backoff::{Backoff, LONGEST_WAIT},
+};
 
 /// Processes the messages of a broker. [The module](super) has an example and the rules.
 #[must_use = "a consumer does nothing until it runs"]
@@ -175,6 +177,19 @@ impl Consumer {
         self
     }
 
+    /// Sets how many different messages must fail in a row before the consumer
+    /// [pauses](super#if-every-message-fails). The default is `Some(10)`. It is also the number of
+    /// messages that can be dead-lettered in quick succession while no handler commits.
+    ///
+    /// `None` turns the pause off. A queue that holds only bad messages is then dead-lettered
+    /// completely, but so are good messages during an outage of a service that the handler needs.
+    /// To prevent that, return [`Failure::retry_after`](crate::consumer::Failure::retry_after).
+    /// Outages of the database never use up attempts, whatever this setting is.
+    pub fn with_pause_threshold(mut self, failures: Option<usize>) -> Self {
+        self.settings.pause_threshold = failures.map(|failures| failures.max(1));
+        self
+    }
+
     /// Sets the time limit for one transaction, including its handlers. The default is 5 minutes.
     ///
     /// If a statement is still running 5 seconds after the limit, the connection is closed. That
@@ -289,13 +304,14 @@ impl Consumer {
 
         let progress = Progress::default();
         let receiver = Receiver::new(source, self.settings.demand, &self.health, &progress);
+        let pause = Pause::new(self.settings.pause_threshold, self.settings.retry.backoff);
         let worker = Worker {
             settings: &self.settings,
             health: &self.health,
             progress: &progress,
             stopping,
             system: S::SYSTEM,
-            breaker: Mutex::new(CircuitBreaker::new(self.settings.retry.backoff)),
+            pause: Mutex::new(pause),
         };
         tokio::select! {
             result = Dispatcher::new(&worker).run(receiver.into_stream(), handler) => result,

@@ -12,16 +12,16 @@ use tokio::time::{Instant, interval, sleep_until};
 
 use super::{
     admission,
-    circuit_breaker::Circuit,
     delivery::Delivery,
     health::{GRACE, Health, Problem, Waiting},
+    pause::Attempt,
     queue::{Held, Queue},
     settings::Settings,
     source::{Receipt, Received},
     timeouts,
     worker::{Ending, Worker},
 };
-use crate::consumer::{BoxError, Error, HandlerTransaction, transaction::Lease};
+use crate::consumer::{BoxError, Error, HandlerTransaction, lock, transaction::Lease};
 
 /// A busy consumer returns its connection to the pool after this long, so others are not starved.
 const LEASE_TIME: Duration = Duration::from_millis(100);
@@ -82,11 +82,11 @@ impl<'a, R: Receipt> Dispatcher<'a, R> {
         let mut acks = FuturesUnordered::new();
 
         loop {
-            while let Some(mut batch) = self.start_batch() {
+            while let Some((mut batch, attempt)) = self.start_batch() {
                 let lease = self.spare_lease.take();
                 let handler = handler.clone();
                 attempts.push(async move {
-                    let ending = worker.attempt(&mut batch, lease, handler).await;
+                    let ending = worker.attempt(&mut batch, attempt, lease, handler).await;
                     (batch, ending)
                 });
             }
@@ -125,16 +125,18 @@ impl<'a, R: Receipt> Dispatcher<'a, R> {
     }
 
     /// Takes the next batch from the queue, if one is ready and another attempt may begin.
-    fn start_batch(&mut self) -> Option<Vec<Held<R>>> {
-        if !self.may_start_attempt() || self.worker.paused_until().is_some() {
+    fn start_batch(&mut self) -> Option<(Vec<Held<R>>, Attempt)> {
+        if !self.may_start_attempt() {
             return None;
         }
-        let batch = match self.worker.circuit() {
-            Circuit::Closed => self.queue.take_batch(self.batch_wait())?,
-            Circuit::Open => self.queue.take_untried_first()?,
+        let batch = self.queue.take(self.batch_wait(), self.retries_from())?;
+        let attempt = Attempt {
+            started_at: Instant::now(),
+            is_first: batch.iter().all(Held::is_untried),
+            is_prefetch_full: self.is_prefetch_full(),
         };
         self.running += 1;
-        Some(batch)
+        Some((batch, attempt))
     }
 
     /// Takes a batch back after its attempt. Returns it if it must be acknowledged, and `None` if
@@ -165,9 +167,12 @@ impl<'a, R: Receipt> Dispatcher<'a, R> {
         if !self.may_start_attempt() {
             return None;
         }
-        self.worker
-            .paused_until()
-            .or_else(|| self.queue.next_deadline(self.batch_wait()))
+        self.queue
+            .next_deadline(self.batch_wait(), self.retries_from())
+    }
+
+    fn retries_from(&self) -> Option<Instant> {
+        lock(&self.worker.pause).retries_from()
     }
 
     /// How long a batch may wait for more messages. It does not wait if none can arrive.
@@ -201,6 +206,7 @@ impl<'a, R: Receipt> Dispatcher<'a, R> {
     fn sweep(&mut self) {
         let was_full = self.is_prefetch_full();
         self.queue.drop_revoked();
+        lock(&self.worker.pause).retain_messages(|number| self.queue.holds(number));
         self.record_waiting();
 
         if !was_full {

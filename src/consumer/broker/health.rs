@@ -15,7 +15,7 @@ pub(super) const GRACE: Duration = Duration::from_secs(2);
 /// Reports the status of a consumer, for a readiness probe. It is cheap to clone.
 ///
 /// Do not use it for a liveness probe that restarts the process. A restart ends the pause while
-/// [every message fails](super#if-every-message-fails), so each restart can dead-letter up to 9
+/// [every message fails](super#if-every-message-fails), so each restart can dead-letter up to 10
 /// more messages.
 ///
 /// # Examples
@@ -84,7 +84,7 @@ pub(super) enum Problem {
     Processing,
     /// The regular check of the database has failed.
     Database,
-    /// The circuit breaker is open.
+    /// The consumer is paused: see `pause.rs`.
     EveryMessageFails,
     PrefetchFull,
 }

@@ -48,7 +48,10 @@ impl IdSource {
     ///
     /// This detects redeliveries by the broker, but not a message that the producer sent twice. If
     /// a Kafka topic is deleted and created again, its offsets repeat, and new messages are skipped
-    /// as duplicates.
+    /// as duplicates. A JetStream stream that is created again gets new ids.
+    ///
+    /// The ids of JetStream messages have changed in version 0.6. Let a consumer acknowledge all
+    /// its messages before you upgrade it from 0.5, or a redelivery can be processed twice.
     #[must_use]
     pub fn position() -> Self {
         Self::custom(|delivery| MessageId::new(delivery.position.as_deref()?).ok())

@@ -48,8 +48,10 @@ fn is_unexplained_loss(error: &Error) -> bool {
 
 async fn read_session_limit(pool: &PgPool) -> Result<Option<Duration>, Error> {
     // A simple query prepares nothing, so it works through a pooler without a transaction.
-    let row = sqlx::raw_sql(SESSION_LIMIT_QUERY).fetch_one(pool).await?;
-    let limit_ms: Option<i32> = row.try_get(0)?;
+    let row = sqlx::raw_sql(SESSION_LIMIT_QUERY).fetch_one(pool).await;
+    let limit_ms: Option<i32> = row
+        .and_then(|row| row.try_get(0))
+        .map_err(Error::from_own_statement)?;
     Ok(limit_ms.map(|limit_ms| Duration::from_millis(limit_ms.unsigned_abs().into())))
 }
 

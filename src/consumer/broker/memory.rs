@@ -42,7 +42,8 @@ use crate::consumer::{BoxError, lock};
 /// ```
 /// If a table that the handler uses is missing, or ten messages in a row fail, the consumer pauses
 /// and does not stop. So wrap `run` in `tokio::time::timeout`, and print
-/// [`Health::status`](super::Health::status) to see the reason.
+/// [`Health::status`](super::Health::status) to see the reason. To dead-letter any number of
+/// failing messages, use [`with_pause_threshold(None)`](super::Consumer::with_pause_threshold).
 #[derive(Debug, Clone)]
 pub struct MemorySource(Arc<Mutex<State>>);
 

@@ -65,25 +65,37 @@
 //!
 //! # If every message fails
 //!
-//! A broken deployment or a service that is down is no fault of the messages. After 10 different
-//! messages in a row have failed, the consumer pauses. It uses up no attempts, and [`Health`]
-//! reports the last error. With growing pauses it tries about 10 messages at a time, first those
-//! that have not failed yet. It goes on by itself as soon as one handler commits.
+//! A broken deployment, or a service that is down, makes good messages fail. To keep them out of the
+//! dead-letter queue, the consumer pauses, and [`Health`] reports the last error.
+//! [`Consumer::with_pause_threshold`] changes the number 10 in these rules, or turns them off.
+//!
+//! 1. A message becomes *suspect* if it fails and the handler then commits another message,
+//!    unless that commit ends a pause that looks like an outage.
+//! 2. The consumer pauses when 10 different messages that are not suspect have failed in a row, and
+//!    resumes as soon as a handler commits.
+//! 3. During a pause, each new message is still tried once, but retries run in rounds of about 10,
+//!    and no failure uses up an attempt.
+//! 4. If waiting messages fill the prefetch during a pause, each round dead-letters one suspect
+//!    message to make room for a new one, even if it has attempts left.
+//! 5. Outside a pause, at most 10 messages are dead-lettered while no handler commits, and then one
+//!    for each [longest backoff](Consumer::with_backoff).
+//!
+//! A message also counts as failed if it has no valid id, if a function for its key or a column
+//! fails, or if the inbox refuses one of its values. A wrong setting does that to every message.
+//!
+//! A complete outage causes at most 10 dead letters, and as many again after each restart. So do
+//! not restart a process because it is paused. A service that flaps, or that degrades before it
+//! fails, can cost one more dead letter for each round.
 //!
 //! **A quiet queue is not protected.** With fewer than 10 messages there is no pause, and they are
 //! dead-lettered after their attempts. While a service is down, return [`Failure::retry_after`],
 //! which uses up no attempts.
 //!
-//! A message also counts as failed if it has no valid id, if a function for its key or a column
-//! fails, or if the inbox refuses one of its values. A wrong setting does that to every message.
-//!
-//! Up to 9 messages can be dead-lettered before the pause begins, and again after each restart. So
-//! do not restart a process because it is paused.
-//!
-//! If only bad messages are left, the consumer stays paused. Return [`Failure::reject`] for them,
-//! which is always final. The function of [a column](Consumer::with_column) can return it too. A
-//! message without an id reaches neither, so check the [`IdSource`], or add a fallback with
-//! [`IdSource::or`].
+//! The consumer cannot tell a long run of bad messages from an outage. It can stay paused if nearly
+//! all messages are bad, if only bad ones are left, or if the broker redelivers a whole prefetch of
+//! them after a restart. Nothing is lost. To dead-letter them, return [`Failure::reject`] from the
+//! handler or from the function of [a column](Consumer::with_column), or turn the pause off. A
+//! message without an id reaches neither function, so check the [`IdSource`] first.
 //!
 //! # A message that crashes
 //!
@@ -111,7 +123,6 @@
 
 mod admission;
 mod check;
-mod circuit_breaker;
 mod consumer;
 mod dead_letter;
 mod delivery;
@@ -127,6 +138,7 @@ mod names;
 #[cfg(feature = "nats")]
 mod nats;
 mod panics;
+mod pause;
 mod progress;
 mod queue;
 #[cfg(feature = "rabbitmq")]
@@ -134,6 +146,8 @@ mod rabbitmq;
 mod receiver;
 mod retry_limits;
 mod settings;
+#[cfg(test)]
+mod simulation;
 mod source;
 mod span;
 mod timeouts;

@@ -31,7 +31,8 @@ pub(super) async fn register(
     let may_register: Option<bool> = sqlx::query_scalar(CAN_REGISTER)
         .persistent(false)
         .fetch_optional(&mut *connection)
-        .await?;
+        .await
+        .map_err(Error::from_own_statement)?;
     match may_register {
         // The query returns no row if inboxd has not set up the database.
         None => return Ok(Protection::Unchecked),
@@ -45,7 +46,7 @@ pub(super) async fn register(
         .persistent(false)
         .fetch_one(connection)
         .await
-        .map_err(|error| Error::from(error).explain_missing_inbox())?;
+        .map_err(|error| Error::from_own_statement(error).explain_missing_inbox())?;
     if registered != settings.name {
         return Err(shared_inbox_error(settings, &registered));
     }

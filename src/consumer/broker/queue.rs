@@ -13,13 +13,11 @@ use tokio::time::Instant;
 use super::{
     delivery::RawDelivery,
     delivery_limit::DeliveryLimit,
+    pause::{Attempt, FailedMessage, Identity},
     retry_limits::History,
     source::{Receipt, Received},
 };
-use crate::consumer::{Error, Message, MessageId};
-
-/// Pauses are capped at one year, so that adding one to the current time cannot overflow.
-pub(super) const LONGEST_WAIT: Duration = Duration::from_secs(365 * 24 * 3_600);
+use crate::consumer::{Error, Message, MessageId, backoff::LONGEST_WAIT};
 
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 enum Lane {
@@ -63,8 +61,35 @@ pub(super) struct Held<R> {
 }
 
 impl<R> Held<R> {
-    pub(super) fn delay(&mut self, pause: Duration) {
-        self.due = Instant::now() + pause.min(LONGEST_WAIT);
+    pub(super) fn delay(&mut self, now: Instant, wait: Duration) {
+        self.due = now + wait.min(LONGEST_WAIT);
+    }
+
+    /// Whether the message has not had to wait for a retry yet.
+    pub(super) fn is_untried(&self) -> bool {
+        self.history.retries == 0
+    }
+
+    /// Describes the message for the pause, after this attempt at it has failed.
+    pub(super) fn as_failed(&self, attempt: Attempt) -> FailedMessage {
+        FailedMessage {
+            number: self.number,
+            identity: self.identity(),
+            attempt,
+        }
+    }
+
+    /// The value by which a redelivery is recognised: the inbox row, or else the topic with the id
+    /// or the position.
+    fn identity(&self) -> Identity {
+        if let Ok(row) = &self.message {
+            return Identity::Known(row.clone());
+        }
+        let position = || MessageId::new(self.delivery.position.as_ref()?).ok();
+        match self.id.clone().or_else(position) {
+            Some(id) => Identity::Known(Message::new(id, &self.delivery.topic)),
+            None => Identity::Unknown(self.number),
+        }
     }
 
     pub(super) fn is_revoked(&self) -> bool
@@ -116,6 +141,11 @@ impl<R: Receipt> Queue<R> {
 
     pub(super) fn is_empty(&self) -> bool {
         self.arrivals.is_empty()
+    }
+
+    /// Whether the message with this number is still queued or being processed.
+    pub(super) fn holds(&self, number: u64) -> bool {
+        self.arrivals.contains_key(&number)
     }
 
     /// The size of all payloads, including those that are being processed.
@@ -177,40 +207,35 @@ impl<R: Receipt> Queue<R> {
     }
 
     /// Returns when the next batch can be ready, because a retry is due or `batch_wait` is over.
-    pub(super) fn next_deadline(&self, batch_wait: Duration) -> Option<Instant> {
-        let next_retry = self.asleep.first().map(|(due, _)| *due);
+    /// The arguments are those of [`Queue::take`].
+    pub(super) fn next_deadline(
+        &self,
+        batch_wait: Duration,
+        retries_from: Option<Instant>,
+    ) -> Option<Instant> {
+        let next_retry = self
+            .asleep
+            .first()
+            .map(|(due, _)| retries_from.map_or(*due, |from| from.max(*due)));
         let next_batch = self.batch_deadline(batch_wait);
         [next_retry, next_batch].into_iter().flatten().min()
     }
 
-    /// Removes the next batch, if it is full or has waited long enough. Later messages with the
-    /// same keys are blocked until [`Queue::mark_settled`] or [`Queue::put_back`].
-    pub(super) fn take_batch(&mut self, batch_wait: Duration) -> Option<Vec<Held<R>>> {
+    /// Removes the next batch, if one may start. `retries_from` is set during a pause. Later
+    /// messages with the same keys are blocked until [`Queue::mark_settled`] or
+    /// [`Queue::put_back`].
+    pub(super) fn take(
+        &mut self,
+        batch_wait: Duration,
+        retries_from: Option<Instant>,
+    ) -> Option<Vec<Held<R>>> {
         let now = Instant::now();
-        self.wake_due_lanes(now);
-        if self.batch_deadline(batch_wait)? > now {
-            return None;
-        }
-        let batch = self.fill_batch(now);
+        let batch = match retries_from {
+            None => self.take_batch(now, batch_wait)?,
+            Some(from) => vec![self.take_in_pause(now, from)?],
+        };
         self.waiting -= batch.len();
         Some(batch)
-    }
-
-    /// Removes one message, as a batch. Messages that have not failed yet come first, so that some
-    /// bad ones cannot keep the good ones behind them from being tried.
-    pub(super) fn take_untried_first(&mut self) -> Option<Vec<Held<R>>> {
-        self.wake_due_lanes(Instant::now());
-        let untried = self
-            .ready
-            .iter()
-            .position(|lane| self.is_first_untried(lane));
-        let lane = match untried {
-            Some(index) => self.ready.remove(index)?,
-            None => self.ready.pop_front()?,
-        };
-        let held = self.lanes.get_mut(&lane)?.pop_front()?;
-        self.waiting -= 1;
-        Some(vec![held])
     }
 
     /// Marks a batch as done, which unblocks the next messages with the same ordering keys.
@@ -265,6 +290,33 @@ impl<R: Receipt> Queue<R> {
         self.reschedule_lanes();
     }
 
+    /// Takes a batch, if it is full or has waited long enough.
+    fn take_batch(&mut self, now: Instant, batch_wait: Duration) -> Option<Vec<Held<R>>> {
+        while let Some(lane) = self.wake_next_lane(now) {
+            self.ready.push_back(lane);
+        }
+        (self.batch_deadline(batch_wait)? <= now).then(|| self.fill_batch(now))
+    }
+
+    /// Takes a message that has not been tried yet. If there is none, and the round has begun, it
+    /// takes the retry that has been due for the longest time.
+    fn take_in_pause(&mut self, now: Instant, retries_from: Instant) -> Option<Held<R>> {
+        while let Some(lane) = self.ready.pop_front() {
+            let messages = self.lanes.get_mut(&lane)?;
+            let first = messages.front()?;
+            if first.is_untried() {
+                return messages.pop_front();
+            }
+            self.asleep.insert((first.due, lane));
+        }
+
+        if now < retries_from {
+            return None;
+        }
+        let lane = self.wake_next_lane(now)?;
+        self.lanes.get_mut(&lane)?.pop_front()
+    }
+
     /// When the batch that begins with the first ready lane may start.
     fn batch_deadline(&self, batch_wait: Duration) -> Option<Instant> {
         let lane = self.ready.front()?;
@@ -280,17 +332,10 @@ impl<R: Receipt> Queue<R> {
         }
     }
 
-    fn is_first_untried(&self, lane: &Lane) -> bool {
-        let first = self.lanes.get(lane).and_then(VecDeque::front);
-        first.is_some_and(|held| held.history.retries == 0)
-    }
-
-    fn wake_due_lanes(&mut self, now: Instant) {
-        while self.asleep.first().is_some_and(|(due, _)| *due <= now)
-            && let Some((_, lane)) = self.asleep.pop_first()
-        {
-            self.ready.push_back(lane);
-        }
+    /// Removes the first of the sleeping lanes, if it is due.
+    fn wake_next_lane(&mut self, now: Instant) -> Option<Lane> {
+        self.asleep.first().filter(|(due, _)| *due <= now)?;
+        self.asleep.pop_first().map(|(_, lane)| lane)
     }
 
     /// Takes messages from the ready lanes in turn, until the next one does not fit in the batch.

@@ -1,11 +1,11 @@
-//! Limits the retries of a message: how long it pauses, and when it is dead-lettered instead.
+//! Limits the retries of a message: how long it waits, and when it is dead-lettered instead.
 //! Outages never dead-letter it.
 
 use std::time::Duration;
 
 use tokio::time::Instant;
 
-use super::circuit_breaker::{Circuit, CircuitBreaker};
+use super::pause::{Effect, FailedMessage, Pause};
 use crate::consumer::{Error, ErrorKind, backoff::Backoff, retry_rules::Blame};
 
 /// A message may lose its database connection this many times in a row without using up attempts.
@@ -22,7 +22,7 @@ pub(super) struct RetryPolicy {
 /// The next step for a message that has failed.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Decision {
-    RetryAfter(Duration),
+    Retry { after: Duration, uses_attempt: bool },
     DeadLetter,
 }
 
@@ -37,25 +37,49 @@ impl Default for RetryPolicy {
 }
 
 impl RetryPolicy {
-    /// Decides about a message whose history already includes this error. `circuit` is open if the
-    /// consumer was paused at any time during the attempt.
+    /// Decides about a message whose history already includes this error, and counts the failure
+    /// towards its attempts and towards the pause.
     ///
-    /// 1. A message that was rejected with `Failure::reject` is dead-lettered.
-    /// 2. No other message is dead-lettered while the consumer is paused.
+    /// 1. A message that was rejected with `Failure::reject` is dead-lettered. So is one whose room
+    ///    the pause needs.
+    /// 2. No other message is dead-lettered if the consumer was paused during its attempt.
     /// 3. A message is dead-lettered if it has no valid inbox row, has used up its attempts, or has
-    ///    been blocked for too long while others passed.
+    ///    been blocked for too long while others passed. The pause can postpone that.
     /// 4. A postponed message waits as long as the handler has requested.
     /// 5. In every other case the message is retried after the backoff.
-    pub(super) fn decide(&self, history: &History, error: &Error, circuit: Circuit) -> Decision {
-        let is_hopeless = error.kind == ErrorKind::Rejected
-            || history.used_attempts >= self.attempts
-            || history.blocked_alone > self.patience;
-        if error.is_final_rejection() || (is_hopeless && circuit == Circuit::Closed) {
+    pub(super) fn decide(
+        &self,
+        history: &mut History,
+        error: &Error,
+        failed: FailedMessage,
+        pause: &mut Pause,
+        now: Instant,
+    ) -> Decision {
+        if error.is_final_rejection() {
             return Decision::DeadLetter;
         }
-        match error.retry_after() {
-            Some(pause) => Decision::RetryAfter(pause),
-            None => Decision::RetryAfter(self.backoff.pause_after(history.retries)),
+        let started_at = failed.attempt.started_at;
+        let may_be_at_fault = history.may_be_at_fault(error);
+        if may_be_at_fault && pause.record_failure(failed, now) == Effect::DeadLetterToMakeRoom {
+            return Decision::DeadLetter;
+        }
+
+        // This failure itself may have started the pause. An attempt that overlaps a pause may have
+        // failed for the same cause as all the others, even if the pause has ended since.
+        let is_excused = pause.was_paused_since(started_at);
+        let is_hopeless = error.kind == ErrorKind::Rejected
+            || (may_be_at_fault && history.used_attempts + 1 >= self.attempts)
+            || history.blocked_alone > self.patience;
+        if is_hopeless && !is_excused && pause.permit_dead_letter(now) {
+            return Decision::DeadLetter;
+        }
+
+        let uses_attempt = may_be_at_fault && !is_excused && !is_hopeless;
+        history.used_attempts += u32::from(uses_attempt);
+        let backoff = || self.backoff.pause_after(history.retries);
+        Decision::Retry {
+            after: error.retry_after().unwrap_or_else(backoff),
+            uses_attempt,
         }
     }
 }
@@ -66,7 +90,7 @@ pub(super) struct History {
     /// The number of retries for any reason, including outages. It determines the backoff.
     pub(super) retries: u32,
     /// The number of failures that count towards dead-lettering the message. Outages do not.
-    pub(super) used_attempts: u32,
+    used_attempts: u32,
     /// The number of consecutive attempts at this message that lost their database connection.
     disconnects: u32,
     /// The sum of the times between two blocked attempts in which other messages were processed.
@@ -88,7 +112,8 @@ impl History {
         &mut self,
         error: &Error,
         processed: usize,
-        breaker: &CircuitBreaker,
+        pause: &Pause,
+        now: Instant,
     ) {
         self.retries += 1;
 
@@ -102,12 +127,11 @@ impl History {
         // Time counts as blocked only if the same kind of error repeats while other messages were
         // processed. If none was, the cause may be an outage, which must not dead-letter it.
         // The same holds if the consumer was paused in between, however many were processed after.
-        let now = Instant::now();
         if let Some(last) = self.last_failure
             && Blame::of(error.kind) == Blame::Unclear
             && error.kind == last.kind
             && processed != last.processed
-            && breaker.circuit_since(last.at) == Circuit::Closed
+            && !pause.was_paused_since(last.at)
         {
             self.blocked_alone += now - last.at;
         }
@@ -118,17 +142,15 @@ impl History {
         });
     }
 
-    /// Whether this error, which has been recorded, casts suspicion on the message. A final
-    /// rejection is a decision and no suspicion, so it is no sign that every message fails.
-    pub(super) fn is_suspected_of(&self, error: &Error) -> bool {
-        if error.is_final_rejection() {
-            return false;
-        }
+    /// Whether the message or its handler may have caused this error, which has been recorded.
+    pub(super) fn may_be_at_fault(&self, error: &Error) -> bool {
         let crashes_its_session = error.is_connection_lost && self.disconnects > FREE_DISCONNECTS;
         Blame::of(error.kind) == Blame::Message || crashes_its_session
     }
 
-    pub(super) fn last_error_kind(&self) -> Option<ErrorKind> {
-        self.last_failure.map(|last| last.kind)
+    /// Whether the last recorded failure had the same kind as this error.
+    pub(super) fn is_repeated(&self, error: &Error) -> bool {
+        self.last_failure
+            .is_some_and(|last| last.kind == error.kind)
     }
 }

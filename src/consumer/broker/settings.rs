@@ -10,6 +10,7 @@ use crate::consumer::{BoxError, Inbox};
 
 // The methods of `Consumer` document these defaults.
 const MAX_DEFAULT_CONCURRENCY: usize = 10;
+const DEFAULT_PAUSE_THRESHOLD: usize = 10;
 const DEFAULT_TIMEOUT: Duration = Duration::from_secs(5 * 60);
 const DEFAULT_SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(20);
 
@@ -35,6 +36,7 @@ pub(super) struct Settings {
     pub(super) batch_size: usize,
     pub(super) batch_wait: Duration,
     pub(super) retry: RetryPolicy,
+    pub(super) pause_threshold: Option<usize>,
     pub(super) timeout: Duration,
     pub(super) shutdown_timeout: Duration,
 }
@@ -58,6 +60,7 @@ impl Settings {
             batch_size: 1,
             batch_wait: Duration::ZERO,
             retry: RetryPolicy::default(),
+            pause_threshold: Some(DEFAULT_PAUSE_THRESHOLD),
             timeout: DEFAULT_TIMEOUT,
             shutdown_timeout: DEFAULT_SHUTDOWN_TIMEOUT,
         }

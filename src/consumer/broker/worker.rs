@@ -8,16 +8,15 @@ use tokio_util::sync::CancellationToken;
 use tracing::{Instrument, Span};
 
 use super::{
-    admission,
-    circuit_breaker::{Circuit, CircuitBreaker, FAILURES_IN_A_ROW},
-    dead_letter,
+    admission, dead_letter,
     delivery::Delivery,
     delivery_limit::DeliveryLimit,
     health::{Health, Problem},
     lost_connection, panics,
+    pause::{Attempt, Pause},
     progress::Progress,
     queue::Held,
-    retry_limits::{Decision, History},
+    retry_limits::Decision,
     settings::Settings,
     source::Receipt,
     span,
@@ -26,7 +25,9 @@ use super::{
 use crate::consumer::{
     BoxError, Error, ErrorKind, HandlerTransaction, Message, MessageId,
     backoff::Backoff,
-    batch, lock,
+    batch::{self, Evidence},
+    inbox::Committed,
+    lock,
     retry_rules::Blame,
     transaction::{Lease, SharedConnection},
 };
@@ -42,7 +43,7 @@ pub(super) struct Worker<'a> {
     pub(super) stopping: &'a CancellationToken,
     /// The broker's name in spans.
     pub(super) system: &'static str,
-    pub(super) breaker: Mutex<CircuitBreaker>,
+    pub(super) pause: Mutex<Pause>,
 }
 
 /// How an attempt has ended.
@@ -55,11 +56,12 @@ pub(super) enum Ending {
     Fatal(Error),
 }
 
-/// A transaction that has failed.
+/// An attempt that has failed.
 struct Failed {
     error: Error,
     /// The index of the message whose handler has failed, if it was a handler.
     culprit: Option<usize>,
+    has_reached_handler: bool,
 }
 
 impl From<Error> for Failed {
@@ -67,30 +69,22 @@ impl From<Error> for Failed {
         Self {
             error,
             culprit: None,
+            has_reached_handler: false,
         }
     }
 }
 
 impl Worker<'_> {
-    pub(super) fn circuit(&self) -> Circuit {
-        lock(&self.breaker).circuit()
-    }
-
-    /// The time before which no attempt may begin, because every message fails.
-    pub(super) fn paused_until(&self) -> Option<Instant> {
-        lock(&self.breaker).paused_until(Instant::now())
-    }
-
     /// Takes the next step for a batch. A message that has a dead-letter reason or no inbox row is
     /// always alone in its batch.
     ///
-    /// 1. A message with a dead-letter reason is published to the dead-letter queue.
-    /// 2. A message without an inbox row fails, unless the row can be built now. If that makes it a
-    ///    dead letter, it is published in the same step.
+    /// 1. A message whose dead letter could not be stored is published again.
+    /// 2. A message without an inbox row fails, unless the row can be built now.
     /// 3. Any other batch is processed in a transaction.
     pub(super) async fn attempt<R, F>(
         &self,
         batch: &mut [Held<R>],
+        attempt: Attempt,
         spare_lease: Option<Lease>,
         handler: impl FnOnce(HandlerTransaction, Delivery) -> F + Clone,
     ) -> Ending
@@ -112,21 +106,18 @@ impl Worker<'_> {
             && let Err(error) = &held.message
         {
             drop(spare_lease);
-            let error = error.clone();
-            self.plan_retry_or_dead_letter(held, error, Instant::now());
-            // During a pause, the next turn may come only after the broker has dropped the message.
-            return match held.dead_letter_reason.clone() {
-                Some(reason) => self.store_dead_letter(held, reason).await,
-                None => move_to_back_if_near_limit(held).await,
-            };
+            let failed = Failed::from(error.clone());
+            self.plan_retry_or_dead_letter(held, failed, attempt);
+            return self.carry_out_plan(held).await;
         }
-        self.process(batch, spare_lease, handler).await
+        self.process(batch, attempt, spare_lease, handler).await
     }
 
     /// Processes a batch in one transaction. Without a spare lease, it begins a new one.
     async fn process<R, F>(
         &self,
         batch: &mut [Held<R>],
+        attempt: Attempt,
         spare_lease: Option<Lease>,
         handler: impl FnOnce(HandlerTransaction, Delivery) -> F + Clone,
     ) -> Ending
@@ -134,7 +125,6 @@ impl Worker<'_> {
         R: Receipt,
         F: Future<Output = Result<(), BoxError>>,
     {
-        let started_at = Instant::now();
         let lease = match spare_lease {
             Some(lease) => Ok(lease),
             None => tokio::select! {
@@ -158,8 +148,11 @@ impl Worker<'_> {
             Err(error) => Err(Failed::from(error)),
         };
         match result {
-            Ok(lease) => Ending::Settled(Some(lease)),
-            Err(failed) => self.handle_failure(batch, &spans, failed, started_at).await,
+            Ok(committed) => {
+                self.record_commit(committed.value, attempt);
+                Ending::Settled(Some(committed.lease))
+            }
+            Err(failed) => self.handle_failure(batch, &spans, failed, attempt).await,
         }
     }
 
@@ -172,6 +165,7 @@ impl Worker<'_> {
     }
 
     /// Runs the inbox's transaction with a time limit, and calls the handler for each new message.
+    /// The value of the commit is the number of those messages.
     async fn transact<R, F>(
         &self,
         lease: Lease,
@@ -179,7 +173,7 @@ impl Worker<'_> {
         deliveries: Vec<Delivery>,
         spans: &[Span],
         handler: impl FnOnce(HandlerTransaction, Delivery) -> F + Clone,
-    ) -> Result<Lease, Failed>
+    ) -> Result<Committed<usize>, Failed>
     where
         R: Receipt,
         F: Future<Output = Result<(), BoxError>>,
@@ -199,10 +193,7 @@ impl Worker<'_> {
         // The handlers have their own time limit. This longer one catches a silent database.
         let limit = self.settings.timeout.saturating_add(ANSWER_TIMEOUT);
         let error = match timeout(limit, transaction).await {
-            Ok(Ok(committed)) => {
-                self.record_commit(committed.value);
-                return Ok(committed.lease);
-            }
+            Ok(Ok(committed)) => return Ok(committed),
             Ok(Err(error)) if error.is_connection_lost && handlers.has_claimed => {
                 let duration = handlers.started_at.elapsed();
                 lost_connection::diagnose(&self.settings.pool, error, duration).await
@@ -217,18 +208,19 @@ impl Worker<'_> {
         Err(Failed {
             error,
             culprit: handlers.running,
+            has_reached_handler: handlers.has_claimed,
         })
     }
 
-    /// Updates the progress, the health and the circuit breaker after a commit. `processed` is the
-    /// number of messages that were not duplicates.
-    fn record_commit(&self, processed: usize) {
+    /// Updates the progress, the health and the pause after a commit. `processed` is the number of
+    /// messages that were not duplicates.
+    fn record_commit(&self, processed: usize, attempt: Attempt) {
         self.progress.add_processed(processed);
         self.health.resolve(Problem::Processing);
         self.health.resolve(Problem::Database);
-        // A batch of duplicates has run no handler, so it must not close the circuit.
+        // A batch of duplicates has run no handler, so it must not end the pause.
         if processed > 0 {
-            lock(&self.breaker).record_success(Instant::now());
+            lock(&self.pause).record_commit(attempt, Instant::now());
             self.health.resolve(Problem::EveryMessageFails);
         }
     }
@@ -239,7 +231,7 @@ impl Worker<'_> {
         batch: &mut [Held<R>],
         spans: &[Span],
         failed: Failed,
-        started_at: Instant,
+        attempt: Attempt,
     ) -> Ending {
         let kind = failed.error.kind;
         span::record_failure(spans, kind);
@@ -247,14 +239,25 @@ impl Worker<'_> {
             return Ending::Fatal(failed.error);
         }
 
-        // Without a culprit, the failure is logged in the span of the first message.
-        let span = &spans[failed.culprit.unwrap_or(0)];
-        span.in_scope(|| {
-            // This comes first, because planning a retry adds the error to the history.
-            self.update_outage_status(&batch[0].history, &failed.error);
+        // Without a culprit, the failure is attributed to the first message.
+        let index = failed.culprit.unwrap_or(0);
+        let evidence = Evidence {
+            culprit: failed.culprit,
+            is_repeated: batch[index].history.is_repeated(&failed.error),
+        };
+        let is_worth_splitting = batch::is_worth_splitting(&failed.error, evidence);
+        spans[index].in_scope(|| {
+            self.update_outage_status(&failed.error, evidence.is_repeated);
             match batch {
-                [held] => self.plan_retry_or_dead_letter(held, failed.error, started_at),
-                _ => self.split_batch(batch, failed, started_at),
+                [held] => {
+                    // Such a message must not make another batch fail.
+                    if is_worth_splitting {
+                        held.max_batch = 1;
+                    }
+                    self.plan_retry_or_dead_letter(held, failed, attempt);
+                }
+                _ if is_worth_splitting => self.split_batch(batch, failed, attempt),
+                _ => self.delay_batch(batch, &failed.error),
             }
         });
 
@@ -262,19 +265,17 @@ impl Worker<'_> {
             sleep(RECONNECT_PAUSE).await;
         }
         match batch {
-            [held] => move_to_back_if_near_limit(held).await,
+            [held] => self.carry_out_plan(held).await,
             _ => Ending::Again,
         }
     }
 
     /// Reports an outage if this error suggests one, and ends it if the error shows that the
-    /// database works. `history` must not include this error yet.
-    fn update_outage_status(&self, history: &History, error: &Error) {
+    /// database works. A retry that is still blocked says nothing about other messages.
+    fn update_outage_status(&self, error: &Error, is_repeated: bool) {
         let blame = Blame::of(error.kind);
         // A lock timeout may mean that a migration has locked a whole table.
         let may_be_outage = blame == Blame::Unclear || error.kind == ErrorKind::Locked;
-        // A retry that is still blocked says nothing about other messages.
-        let is_repeated = history.last_error_kind() == Some(error.kind);
 
         if blame == Blame::Outage || (may_be_outage && !is_repeated) {
             self.health.report(Problem::Processing, error);
@@ -285,10 +286,10 @@ impl Worker<'_> {
 
     /// Lets the messages of a failed batch be tried in smaller ones, which uses up no attempts.
     /// Also plans the retry of a message that its handler has postponed.
-    fn split_batch<R>(&self, batch: &mut [Held<R>], failed: Failed, started_at: Instant) {
-        let Failed { error, culprit } = failed;
+    fn split_batch<R>(&self, batch: &mut [Held<R>], failed: Failed, attempt: Attempt) {
+        let error = &failed.error;
         tracing::debug!(messages = batch.len(), %error, "a batch has failed and is split");
-        for part in batch::split(batch.len(), culprit) {
+        for part in batch::split(batch.len(), failed.culprit) {
             let size = part.len();
             for held in &mut batch[part] {
                 held.max_batch = size;
@@ -297,71 +298,102 @@ impl Worker<'_> {
 
         // A handler that has postponed its message has requested a pause. Without this, the message
         // would be tried again at once, in its smaller batch.
-        if let Some(culprit) = culprit
+        if let Some(culprit) = failed.culprit
             && error.kind == ErrorKind::Postponed
         {
-            self.plan_retry_or_dead_letter(&mut batch[culprit], error, started_at);
+            self.plan_retry_or_dead_letter(&mut batch[culprit], failed, attempt);
         }
     }
 
-    /// Delays a message that has failed, or marks it to be dead-lettered. `started_at` is the
-    /// beginning of the attempt that has failed.
-    fn plan_retry_or_dead_letter<R>(&self, held: &mut Held<R>, error: Error, started_at: Instant) {
+    /// Lets the messages of a failed batch wait for the same time, so that they stay together.
+    fn delay_batch<R>(&self, batch: &mut [Held<R>], error: &Error) {
+        tracing::debug!(messages = batch.len(), %error, "a batch has failed and will be retried");
+        let now = Instant::now();
+        let retries = batch[0].history.retries + 1;
+        let wait = self.settings.retry.backoff.pause_after(retries);
+        for held in batch {
+            self.record_failure(held, error, now);
+            self.settings.inbox.metrics.record_retry(error.kind);
+            held.delay(now, wait);
+        }
+    }
+
+    fn record_failure<R>(&self, held: &mut Held<R>, error: &Error, now: Instant) {
         self.settings.inbox.metrics.record_failure(error.kind);
-        held.max_batch = 1;
         let processed = self.progress.processed();
         held.history
-            .record_failure(&error, processed, &lock(&self.breaker));
+            .record_failure(error, processed, &lock(&self.pause), now);
+    }
 
-        let is_suspect = held.history.is_suspected_of(&error);
-        if is_suspect {
-            self.count_towards_pause(identity_of(held).as_ref(), &error);
+    /// Delays a message that has failed, or marks it to be dead-lettered.
+    fn plan_retry_or_dead_letter<R>(&self, held: &mut Held<R>, failed: Failed, attempt: Attempt) {
+        let (error, now) = (&failed.error, Instant::now());
+        self.record_failure(held, error, now);
+        let message = held.as_failed(attempt);
+        let policy = &self.settings.retry;
+        let decision = policy.decide(
+            &mut held.history,
+            error,
+            message,
+            &mut lock(&self.pause),
+            now,
+        );
+        if held.history.may_be_at_fault(error) && !error.is_final_rejection() {
+            self.report_pause(&failed);
         }
 
-        // Read the circuit only now, because this failure may have opened it. An attempt that
-        // overlaps a pause may have failed for the same cause as all the others, even if the pause
-        // has ended since.
-        let circuit = lock(&self.breaker).circuit_since(started_at);
-        let uses_attempt = is_suspect && circuit == Circuit::Closed;
+        let Decision::Retry {
+            after,
+            uses_attempt,
+        } = decision
+        else {
+            held.dead_letter_reason = Some(failed.error);
+            held.max_batch = 1;
+            return;
+        };
+        held.delay(now, after);
+        // A postponement uses up no attempt, but it counts in `Delivery::attempt`.
+        if uses_attempt || error.kind == ErrorKind::Postponed {
+            held.delivery.attempt += 1;
+        }
+
+        self.settings.inbox.metrics.record_retry(error.kind);
         if uses_attempt {
-            held.history.used_attempts += 1;
-        }
-
-        match self.settings.retry.decide(&held.history, &error, circuit) {
-            Decision::DeadLetter => held.dead_letter_reason = Some(error),
-            Decision::RetryAfter(pause) => {
-                held.delay(pause);
-                // A postponement uses up no attempt, but it counts in `Delivery::attempt`.
-                if uses_attempt || error.kind == ErrorKind::Postponed {
-                    held.delivery.attempt += 1;
-                }
-
-                self.settings.inbox.metrics.record_retry(error.kind);
-                if uses_attempt {
-                    tracing::warn!(%error, "a message has failed and is tried again later");
-                } else {
-                    tracing::debug!(
-                        %error,
-                        "a message will be retried without using up an attempt"
-                    );
-                }
-            }
+            tracing::warn!(%error, "a message has failed and is tried again later");
+        } else {
+            tracing::debug!(%error, "a message will be retried without using up an attempt");
         }
     }
 
-    /// Counts a failure towards a pause. During a pause, the health reports the latest error.
-    fn count_towards_pause(&self, message: Option<&Message>, error: &Error) {
-        lock(&self.breaker).record_failure(message, Instant::now());
-        if self.circuit() == Circuit::Open {
-            let advice = match message {
-                Some(_) => "If the messages are at fault, return Failure::reject for them.",
-                None => "The last message did not reach the handler.",
-            };
-            let reason = format!(
-                "{FAILURES_IN_A_ROW} messages in a row have failed, so none is dead-lettered until \
-                 one is processed. {advice} The last error: {error}"
-            );
-            self.health.report(Problem::EveryMessageFails, reason);
+    /// If the consumer is paused, reports that to the health with this failure and its remedy.
+    fn report_pause(&self, failed: &Failed) {
+        let is_paused = lock(&self.pause).is_paused();
+        let Some(threshold) = self.settings.pause_threshold.filter(|_| is_paused) else {
+            return;
+        };
+        let remedy = if failed.has_reached_handler {
+            "This is either an outage, or only bad messages are left. To dead-letter bad messages, \
+             return Failure::reject from the handler, or"
+        } else {
+            "The last message did not reach the handler, so check the IdSource, the functions of \
+             ordered_by and with_column, and the inbox's columns. If those are right, and the \
+             messages should be dead-lettered,"
+        };
+        let reason = format!(
+            "{threshold} messages in a row have failed, so retries are delayed until a message is \
+             processed. {remedy} turn the pause off with Consumer::with_pause_threshold(None). \
+             The last error: {}",
+            failed.error
+        );
+        self.health.report(Problem::EveryMessageFails, reason);
+    }
+
+    /// Finishes a failed attempt at a single message. A dead letter is published at once, because
+    /// a pause would delay the message's next turn, and may be waiting for its room.
+    async fn carry_out_plan<R: Receipt>(&self, held: &mut Held<R>) -> Ending {
+        match held.dead_letter_reason.clone() {
+            Some(reason) => self.store_dead_letter(held, reason).await,
+            None => move_to_back_if_near_limit(held).await,
         }
     }
 
@@ -380,7 +412,8 @@ impl Worker<'_> {
             let problem = format!("the dead letter of message {id:?} was not stored: {error}");
             self.health.report(Problem::Processing, problem);
             held.history.retries += 1;
-            held.delay(Backoff::DEFAULT.pause_after(held.history.retries));
+            let wait = Backoff::DEFAULT.pause_after(held.history.retries);
+            held.delay(Instant::now(), wait);
             return Ending::Again;
         }
 
@@ -457,17 +490,6 @@ fn inbox_rows<R>(batch: &[Held<R>]) -> Result<Vec<Message>, Error> {
     batch.iter().map(|held| held.message.clone()).collect()
 }
 
-/// The value by which the circuit breaker recognises a redelivery: the inbox row, or else the topic
-/// with the id or the position. `None` if the message has neither an id nor a position.
-fn identity_of<R>(held: &Held<R>) -> Option<Message> {
-    if let Ok(row) = &held.message {
-        return Some(row.clone());
-    }
-    let position = || MessageId::new(held.delivery.position.as_ref()?).ok();
-    let id = held.id.clone().or_else(position)?;
-    Some(Message::new(id, &held.delivery.topic))
-}
-
 /// The messages as their handlers get them, with the same indexes as in the batch. None is left
 /// out, because a message without an id has no inbox row and never reaches [`Worker::process`].
 fn deliveries_of<R>(batch: &[Held<R>]) -> Vec<Delivery> {
@@ -484,10 +506,6 @@ async fn move_to_back_if_near_limit<R>(held: &Held<R>) -> Ending {
     let DeliveryLimit::Near(back_of_queue) = &held.limit else {
         return Ending::Again;
     };
-    // The message is about to be dead-lettered, and a copy would be processed again.
-    if held.dead_letter_reason.is_some() {
-        return Ending::Again;
-    }
 
     let headers = dead_letter::identity_headers(held.id.as_ref(), &held.delivery);
     let copy = back_of_queue.publish(&held.delivery.payload, &headers);

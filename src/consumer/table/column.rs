@@ -74,7 +74,8 @@ impl Column {
             .bind(value)
             .persistent(false)
             .execute(connection)
-            .await?;
+            .await
+            .map_err(Error::from_own_statement)?;
         Ok(())
     }
 

@@ -73,7 +73,10 @@ impl Insert<'_> {
             for value in self.encode_row(message)? {
                 query = query.bind(value);
             }
-            let result = query.execute(&mut *connection).await?;
+            let result = query
+                .execute(&mut *connection)
+                .await
+                .map_err(Error::from_own_statement)?;
             if result.rows_affected() == 0 {
                 claims.push(Claim::Duplicate);
             } else {
@@ -107,11 +110,14 @@ impl Insert<'_> {
         for array in arrays {
             query = query.bind(array);
         }
-        let inserted = query.fetch_all(connection).await?;
+        let inserted = query
+            .fetch_all(connection)
+            .await
+            .map_err(Error::from_own_statement)?;
 
         let mut claims = vec![Claim::Duplicate; messages.len()];
         for row in inserted {
-            let key: Values = row.try_get(0)?;
+            let key: Values = row.try_get(0).map_err(Error::from_own_statement)?;
             let Some(&index) = first_with_key.get(&key) else {
                 return Err(Error::new(ErrorKind::Database, "the insert altered a key"));
             };
@@ -132,7 +138,8 @@ impl Insert<'_> {
             query = query.bind(self.encode_value(column, message)?);
         }
 
-        if query.fetch_optional(connection).await?.is_none() {
+        let found = query.fetch_optional(connection).await;
+        if found.map_err(Error::from_own_statement)?.is_none() {
             let reason = "the message is new, but another unique key of the inbox refuses its row";
             return Err(Error::new(ErrorKind::Database, reason));
         }

@@ -33,12 +33,13 @@ impl Table {
             .bind(target.name.quoted())
             .persistent(target.uses_prepared_statements)
             .fetch_all(connection)
-            .await?;
+            .await
+            .map_err(Error::from_own_statement)?;
 
         let mut columns = BTreeMap::new();
         let mut keys: BTreeMap<String, Vec<String>> = BTreeMap::new();
         for row in &rows {
-            let column = Column::from_row(row)?;
+            let column = Column::from_row(row).map_err(Error::from_own_statement)?;
             for key in &column.keys {
                 let names = keys.entry(key.clone()).or_default();
                 names.push(column.name.clone());

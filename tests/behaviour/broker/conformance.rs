@@ -1,6 +1,6 @@
 //! Behaviour that every broker's source must have.
 
-use std::sync::Mutex;
+use std::{collections::HashSet, sync::Mutex};
 
 use super::*;
 
@@ -11,7 +11,8 @@ macro_rules! conformance {
         conformance!(
             $start_ordered =>
             dead_letters_keep_their_origin_and_a_replay_is_processed_once,
-            messages_wait_in_an_outage_and_a_stop_hands_them_to_the_successor
+            messages_wait_in_an_outage_and_a_stop_hands_them_to_the_successor,
+            keys_stay_in_order_in_a_backlog_in_which_a_fifth_is_bad
         );
         conformance!(
             $start =>
@@ -21,7 +22,9 @@ macro_rules! conformance {
             large_messages_are_prefetched_by_their_size,
             if_every_message_fails_the_consumer_pauses_and_then_goes_on,
             if_every_batch_fails_the_consumer_pauses_and_then_goes_on,
-            bad_messages_become_dead_letters_and_do_not_stop_the_good_ones
+            bad_messages_become_dead_letters_and_do_not_stop_the_good_ones,
+            good_messages_flow_through_a_backlog_in_which_half_are_bad,
+            a_pause_makes_room_in_a_full_prefetch_by_dead_lettering_suspects
         );
     };
     ($start:expr => $($case:ident),+) => {$(
@@ -295,6 +298,123 @@ pub(super) async fn bad_messages_become_dead_letters_and_do_not_stop_the_good_on
             120
         );
         broker.clear().await;
+    }
+    dead.close().await;
+}
+
+pub(super) async fn good_messages_flow_through_a_backlog_in_which_half_are_bad(
+    broker: impl Broker,
+) {
+    // Twelve bad messages in a row are enough for a pause.
+    let is_bad = |id| id % 24 < 12;
+    consume_backlog(broker, BACKLOG, is_bad, |_, consumer| consumer).await;
+}
+
+pub(super) async fn keys_stay_in_order_in_a_backlog_in_which_a_fifth_is_bad<B: Broker>(broker: B) {
+    consume_backlog(broker, 16, |id| id % 5 == 0, B::ordered).await;
+}
+
+const BACKLOG: usize = 160;
+
+/// Consumes a backlog of four times the prefetch, with and without batches. Asserts that each good
+/// message is processed once, and that each bad one is dead-lettered while good ones keep coming.
+async fn consume_backlog<B: Broker>(
+    broker: B,
+    keys: usize,
+    is_bad: fn(usize) -> bool,
+    configure: fn(&B, Consumer) -> Consumer,
+) {
+    let mut backlog = numbered(0..BACKLOG, keys);
+    let bad: Vec<usize> = (0..BACKLOG).filter(|id| is_bad(*id)).collect();
+    for id in &bad {
+        backlog[*id].payload = "poison".into();
+    }
+
+    let mut dead = connected(broker.source_of(DEAD_LETTERS, QUEUE).await).await;
+    for batch_size in [1, 10] {
+        let database = prepared().await;
+        broker.publish(&backlog).await;
+        let (mut letters, mut good) = (Vec::new(), BACKLOG - bad.len());
+        let script = async {
+            worked(&database, good).await;
+            let is_complete = CancellationToken::new();
+            let collect = async {
+                letters = receive_all(&mut dead, bad.len()).await;
+                is_complete.cancel();
+            };
+            let trickle = eventually("the dead letters", async || {
+                let id = good + bad.len();
+                broker.publish(&numbered(id..id + 1, usize::MAX)).await;
+                good += 1;
+                worked(&database, good).await;
+                is_complete.is_cancelled().then_some(())
+            });
+            tokio::join!(collect, trickle);
+        };
+        configure(&broker, consumer(&database.pool))
+            .with_prefetch(BACKLOG / 4)
+            .with_attempts(4)
+            // The bad messages wait long enough to fill the prefetch.
+            .with_backoff(Duration::from_millis(300), Duration::from_millis(300))
+            .with_batches(batch_size, Duration::from_millis(10))
+            .run(broker.source().await, script, work)
+            .await
+            .unwrap();
+
+        assert_worked_once_in_order(&database, good).await;
+        let id_of = |letter: &RawDelivery| letter.header(ID_HEADER).unwrap().parse().unwrap();
+        let mut dead_ids: Vec<usize> = letters.iter().map(id_of).collect();
+        dead_ids.sort_unstable();
+        assert_eq!(dead_ids, bad);
+        broker.clear().await;
+    }
+    dead.close().await;
+}
+
+pub(super) async fn a_pause_makes_room_in_a_full_prefetch_by_dead_lettering_suspects(
+    broker: impl Broker,
+) {
+    let database = prepared().await;
+    let tried = Mutex::new(HashSet::new());
+    let handler = async |transaction, delivery: Delivery| {
+        let result = work(transaction, delivery.clone()).await;
+        // A message that has failed twice is known to the consumer as one that fails.
+        if delivery.attempt > 1 || delivery.header("is-late").is_some() {
+            tried.lock().unwrap().insert(delivery.id);
+        }
+        result
+    };
+    let have_failed = async |count: usize| {
+        let is_reached = async || (tried.lock().unwrap().len() == count).then_some(());
+        eventually("the failures", is_reached).await;
+    };
+
+    let script = async {
+        // The commit of a good message makes these five suspect.
+        broker.publish(&poison(0..5)).await;
+        have_failed(5).await;
+        broker.publish(&numbered(0..1, 1)).await;
+        worked(&database, 1).await;
+
+        // Ten of these pause the consumer and fill its prefetch. Two more need room, and so does
+        // the good message behind them.
+        let late = poison(5..17).into_iter();
+        let late: Vec<_> = late.map(|bad| bad.with_header("is-late", "yes")).collect();
+        broker.publish(&late).await;
+        have_failed(17).await;
+        broker.publish(&numbered(1..2, 1)).await;
+        worked(&database, 2).await;
+    };
+    consumer(&database.pool)
+        .with_prefetch(15)
+        .with_attempts(u32::MAX)
+        .run(broker.source().await, script, handler)
+        .await
+        .unwrap();
+
+    let mut dead = connected(broker.source_of(DEAD_LETTERS, QUEUE).await).await;
+    for letter in receive_all(&mut dead, 3).await {
+        assert_eq!(letter.header("is-late"), None);
     }
     dead.close().await;
 }

@@ -1,6 +1,8 @@
 //! NATS JetStream. `tests/setup` installs the server, and `INBOXD_TEST_NATS` can name another.
 
-use std::process::Command;
+mod position;
+
+use std::{path::Path, process::Command};
 
 use async_nats::{
     HeaderMap,
@@ -28,12 +30,7 @@ async fn start() -> Nats {
 async fn start_with(ack_wait: Duration) -> Nats {
     let port = free_port();
     let folder = tempfile::tempdir().unwrap();
-    let mut command =
-        Command::new(std::env::var("INBOXD_TEST_NATS").unwrap_or("/usr/sbin/nats-server".into()));
-    command
-        .args(["-a", "127.0.0.1", "-p", &port.to_string(), "-js", "-sd"])
-        .arg(folder.path());
-    let server = Process::start(&mut command, folder, port);
+    let server = Process::start(&mut server_command(port, folder.path()), folder, port);
     let mut context = connect(port).await;
     context.set_timeout(PATIENCE);
     for name in [QUEUE, DEAD_LETTERS] {
@@ -60,6 +57,15 @@ async fn start_with(ack_wait: Duration) -> Nats {
         proxy,
         context,
     }
+}
+
+fn server_command(port: u16, store: &Path) -> Command {
+    let program = std::env::var("INBOXD_TEST_NATS").unwrap_or("/usr/sbin/nats-server".into());
+    let mut command = Command::new(program);
+    command
+        .args(["-a", "127.0.0.1", "-p", &port.to_string(), "-js", "-sd"])
+        .arg(store);
+    command
 }
 
 async fn connect(port: u16) -> jetstream::Context {
@@ -233,6 +239,35 @@ async fn headers_for_the_server_neither_stop_a_dead_letter_nor_change_its_id() {
     }
     consume(true).await;
     assert_worked_once_in_order(&database, 10).await;
+}
+
+#[tokio::test]
+async fn a_dead_letter_that_is_sent_twice_is_stored_once() {
+    let broker = start().await;
+    let mut dead = broker.context.get_stream(DEAD_LETTERS).await.unwrap();
+    let mut config = dead.cached_info().config.clone();
+    config.duplicate_window = 10 * PATIENCE;
+    broker.context.update_stream(config).await.unwrap();
+    let with_ids = |id: u32| {
+        Delivery::new(QUEUE, "malformed")
+            .with_header("Nats-Msg-Id", id.to_string())
+            .with_header("Upstream-Nats-Msg-Id", "7")
+    };
+    let messages: Vec<_> = (0..15).map(with_ids).collect();
+    broker.publish(&messages).await;
+
+    // The consumer sends it again if the confirmation is lost, as when the leader is killed.
+    let mut source = connected(broker.source().await).await;
+    let reason = [(REASON_HEADER, "it has a wrong Nats-Msg-Id".to_owned())];
+    for _ in &messages {
+        let received = timeout(PATIENCE, source.next()).await.unwrap();
+        let received = received.unwrap().unwrap();
+        for _ in 0..2 {
+            let publish = received.receipt.dead_letter(&received.delivery, &reason);
+            publish.await.unwrap();
+        }
+    }
+    assert_eq!(dead.info().await.unwrap().state.messages, 15);
 }
 
 #[tokio::test]

@@ -60,22 +60,19 @@ async fn a_duplicate_does_not_end_the_pause_and_a_rejection_is_final_in_it() {
 }
 
 #[tokio::test]
-async fn a_paused_consumer_leaves_the_failing_service_alone_between_its_rounds() {
+async fn a_pause_delays_retries_but_not_first_attempts() {
     let database = prepared().await;
     let calls = AtomicUsize::new(0);
     let handler = async |transaction, delivery| {
         calls.fetch_add(1, Ordering::SeqCst);
         work(transaction, delivery).await
     };
-    let consumer = consumer(&database.pool)
-        .with_backoff(10 * PATIENCE, 10 * PATIENCE)
-        .with_concurrency(1);
-    let health = consumer.health();
+    let consumer = consumer(&database.pool).with_backoff(10 * PATIENCE, 10 * PATIENCE);
 
-    let source = MemorySource::new(poison(0..100));
-    let run = consumer.run(source, paused(&health, "in a row"), handler);
+    let source = MemorySource::new([poison(0..100), numbered(0..20, 1)].concat());
+    let run = consumer.run(source, worked(&database, 20), handler);
     run.await.unwrap();
-    assert_eq!(calls.into_inner(), 10);
+    assert_eq!(calls.into_inner(), 120);
 }
 
 #[tokio::test]
@@ -124,13 +121,17 @@ async fn assert_only_nine_are_set_aside(start: impl Fn() -> Consumer, cause: &st
 
     let consumer = start().with_backoff(Duration::from_millis(10), Duration::from_millis(100));
     let health = consumer.health();
-    let source = MemorySource::new(numbered(0..100, 1));
+    let mut messages = numbered(0..100, 1);
+    for (sequence, message) in messages.iter_mut().enumerate() {
+        message.position = Some(format!("nats:orders@1:{sequence}"));
+    }
+    let source = MemorySource::new(messages);
     let watch = async {
         paused(&health, cause).await;
-        if cause.contains("no valid id") {
-            let status = format!("{:?}", health.status());
-            assert!(!status.contains("Failure::reject"), "{status}");
-        }
+        // The handler never sees these messages, so it cannot reject them.
+        let status = format!("{:?}", health.status());
+        assert!(!status.contains("Failure::reject"), "{status}");
+        assert!(status.contains("with_pause_threshold(None)"), "{status}");
         let is_settled = async || (source.acknowledged() >= 9).then_some(());
         eventually("the first failures", is_settled).await;
     };
@@ -284,4 +285,21 @@ async fn a_pause_does_not_use_up_the_patience_for_a_blocked_message() {
         .with_backoff(Duration::from_secs(2), Duration::from_secs(2))
         .with_patience(Duration::from_millis(500));
     assert_eq!(consume(consumer, messages, handler).await, [""; 0]);
+}
+
+#[tokio::test]
+async fn the_threshold_of_the_pause_can_be_changed_or_turned_off() {
+    let database = prepared().await;
+    let start = |threshold| {
+        consumer(&database.pool)
+            .with_attempts(1)
+            .with_pause_threshold(threshold)
+    };
+    assert_eq!(consume(start(None), poison(0..50), work).await.len(), 50);
+
+    let (consumer, source) = (start(Some(3)), MemorySource::new(poison(0..50)));
+    let health = consumer.health();
+    let run = consumer.run(source.clone(), paused(&health, "3 messages in a row"), work);
+    run.await.unwrap();
+    assert_eq!(source.dead_letters().len(), 2);
 }

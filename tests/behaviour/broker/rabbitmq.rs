@@ -237,6 +237,41 @@ async fn batches_keep_each_key_in_order() {
 }
 
 #[tokio::test]
+async fn a_dead_letter_keeps_all_properties_that_are_safe_to_copy() {
+    let (broker, database) = (start().await, prepared().await);
+    let kept = BasicProperties::default()
+        .with_content_type("text/plain".into())
+        .with_content_encoding("identity".into())
+        .with_delivery_mode(2)
+        .with_priority(7)
+        .with_correlation_id("request 1".into())
+        .with_reply_to("answers".into())
+        .with_message_id("1".into())
+        .with_timestamp(1)
+        .with_type("order".into())
+        .with_app_id("shop".into());
+    let sent = kept
+        .clone()
+        .with_expiration("3600000".into())
+        .with_user_id("guest".into());
+    let (channel, queue) = (&broker.channel, broker.queue(QUEUE).into());
+    let publish = channel.basic_publish("".into(), queue, Default::default(), b"", sent);
+    assert!(publish.await.unwrap().await.unwrap().is_ack());
+
+    let check = async {
+        let letter = eventually("the dead letter", async || {
+            let get = channel.basic_get(broker.queue(DEAD_LETTERS).into(), Default::default());
+            get.await.unwrap()
+        });
+        let properties = letter.await.delivery.properties;
+        let headers = properties.headers().clone().unwrap();
+        assert_eq!(properties, kept.with_headers(headers));
+    };
+    let run = consumer(&database.pool).run(broker.source().await, check, work);
+    run.await.unwrap();
+}
+
+#[tokio::test]
 async fn a_wrong_password_or_address_ends_the_run_and_is_not_printed() {
     let (broker, database) = (start().await, prepared().await);
     for (right, wrong, reason) in [

@@ -62,6 +62,58 @@ async fn nothing_is_acknowledged_while_the_database_is_away_and_the_consumer_can
 }
 
 #[tokio::test]
+async fn batches_keep_their_size_through_an_outage_of_the_database() {
+    let database = prepared().await;
+    let proxy = Proxy::start(database.options.get_port()).await;
+    let pool = PgPoolOptions::new()
+        .acquire_timeout(Duration::from_millis(500))
+        .connect_lazy_with(database.options.clone().port(proxy.port));
+    let consumer = consumer(&pool).with_batches(20, PATIENCE);
+    let (health, once) = (consumer.health(), std::sync::Once::new());
+    let handler = async |transaction, delivery: Delivery| {
+        if delivery.id == "5" {
+            once.call_once(|| proxy.cut());
+        }
+        work(transaction, delivery).await
+    };
+    let restore = async {
+        eventually("the outage", async || once.is_completed().then_some(())).await;
+        paused(&health, "not available").await;
+        proxy.restore();
+    };
+
+    tokio::join!(consume(consumer, numbered(0..60, 1), handler), restore);
+    assert_worked_once_in_order(&database, 60).await;
+    let commits = "select count(distinct xmin::text) from work";
+    assert_eq!(database.value::<i64>(commits).await, 3);
+}
+
+#[tokio::test]
+async fn a_message_that_looks_like_an_outage_does_not_hold_up_its_batch() {
+    let database = prepared().await;
+    let mut other = database.connect().await;
+    let locked = MessageId::new("locked").unwrap().uuid();
+    let claim = format!("begin; insert into inbox (message_id, topic) values ('{locked}', '')");
+    other.execute(sqlx::AssertSqlSafe(claim)).await.unwrap();
+    let handler = async |mut transaction: HandlerTransaction, delivery: Delivery| {
+        let statement = match delivery.id.as_str() {
+            "crash" => "select pg_terminate_backend(pg_backend_pid())",
+            "full" => "do $$ begin raise disk_full; end $$",
+            _ => return work(transaction, delivery).await,
+        };
+        transaction.execute(statement).await?;
+        Ok(())
+    };
+
+    for (id, culprit) in ["crash", "full", "locked"].into_iter().enumerate() {
+        let source = MemorySource::new([message(culprit, "sound"), message(id, "sound")]);
+        let consumer = consumer(&database.pool).with_batches(2, PATIENCE);
+        let run = consumer.run(source, worked(&database, id + 1), handler);
+        run.await.unwrap();
+    }
+}
+
+#[tokio::test]
 async fn no_migration_uses_up_an_attempt() {
     let database = prepared().await;
     let mut migration = database.connect().await;

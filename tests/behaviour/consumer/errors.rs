@@ -215,6 +215,32 @@ async fn a_cause_is_recognised_however_the_handler_wraps_it() {
 }
 
 #[tokio::test]
+async fn a_query_of_the_handler_that_fails_with_the_error_of_the_library_is_still_its_own() {
+    async fn helper(connection: &mut sqlx::PgConnection, query: &'static str) -> Result<(), Error> {
+        sqlx::query(query).fetch_one(connection).await?;
+        Ok(())
+    }
+
+    let database = database().await;
+    let (inbox, message) = (create_tables(&database).await, message("order-1"));
+    for (query, kind) in [
+        ("select where false", ErrorKind::Handler),
+        ("select 1 / 0", ErrorKind::Handler),
+        ("insert into work values (null)", ErrorKind::Handler),
+        ("select from missing", ErrorKind::Blocked),
+    ] {
+        let handler =
+            async |mut transaction: HandlerTransaction| helper(&mut transaction, query).await;
+        let result = inbox.process(&database.pool, &message, handler).await;
+        let error = result.unwrap_err();
+        assert_eq!(error.kind(), kind, "{error}");
+        let text = error.to_string();
+        let summary = text.split(':').next().unwrap();
+        assert_eq!(text.matches(summary).count(), 1, "{text}");
+    }
+}
+
+#[tokio::test]
 async fn a_report_of_the_whole_chain_has_the_error_of_the_database_once() {
     let database = database().await;
     let (inbox, message) = (create_tables(&database).await, message("order-1"));

@@ -1,5 +1,6 @@
 //! The README, the docs and the examples are true.
 
+mod dependencies;
 mod languages;
 mod redis;
 mod reference;

@@ -18,15 +18,18 @@ const ORIGINAL_PREFIX: &str = "inboxd-original-";
 /// The prefix of a dead letter's `Nats-Msg-Id`. The id lets NATS drop a copy that is sent twice.
 const DEAD_LETTER_ID_PREFIX: &str = "inboxd-dead-letter:";
 
+/// Half of all orders are suitable if one other header mentions the id, and a third if two do.
+const MAX_REORDERINGS: usize = 200;
+
 /// Builds the delivery of a message. A `Nats-Msg-Id` that is not a valid id counts as missing.
-pub(super) fn to_delivery(message: StreamMessage, stream_id: &str) -> RawDelivery {
+pub(super) fn to_delivery(message: StreamMessage, position: String) -> RawDelivery {
     let mut delivery = RawDelivery::new(message.subject.as_str(), message.payload);
     delivery.headers = restore_headers(&message.headers);
     delivery.id_property = delivery
         .header(ID_HEADER)
         .and_then(|id| MessageId::new(id).ok());
     delivery.timestamp = Some(SystemTime::from(message.time).into());
-    delivery.position = Some(format!("nats:{stream_id}:{}", message.sequence));
+    delivery.position = Some(position);
     delivery
 }
 
@@ -50,7 +53,39 @@ pub(super) fn for_dead_letter(
         headers.insert(*name, value.parse::<HeaderValue>()?);
     }
     headers.insert(ID_HEADER, format!("{DEAD_LETTER_ID_PREFIX}{id}"));
-    Ok(headers)
+    Ok(with_findable_id(headers))
+}
+
+/// Orders the headers so that NATS 2.9 finds the `Nats-Msg-Id`. It searches for the first occurrence
+/// of that text, and gives up if it is part of another header's name or value.
+///
+/// A `HeaderMap` is sent in the order of its hash table, and each new one has a new random order.
+/// So the only way to change the order is to build the map again.
+fn with_findable_id(mut headers: HeaderMap) -> HeaderMap {
+    for _ in 0..MAX_REORDERINGS {
+        if is_id_findable(&headers) {
+            break;
+        }
+        let mut reordered = HeaderMap::new();
+        for (name, values) in headers.iter() {
+            for value in values {
+                reordered.append(name.clone(), value.clone());
+            }
+        }
+        headers = reordered;
+    }
+    headers
+}
+
+fn is_id_findable(headers: &HeaderMap) -> bool {
+    for (name, values) in headers.iter() {
+        let name: &str = name.as_ref();
+        let mentions_id = |value: &HeaderValue| value.as_str().contains(ID_HEADER);
+        if name.contains(ID_HEADER) || values.iter().any(mentions_id) {
+            return name == ID_HEADER;
+        }
+    }
+    false
 }
 
 /// Lists the headers of a message. Those of a replayed dead letter get their original names back,

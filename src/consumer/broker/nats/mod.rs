@@ -7,16 +7,13 @@ mod pull;
 mod stored;
 mod subjects;
 
-use std::{
-    fmt,
-    sync::Arc,
-    time::{SystemTime, UNIX_EPOCH},
-};
+use std::{fmt, sync::Arc};
 
 use async_nats::jetstream::{
     self, ErrorCode,
     consumer::{AckPolicy, Config, PullConsumer},
     context::{ConsumerInfoErrorKind, GetStreamByNameErrorKind, GetStreamErrorKind},
+    message::StreamMessage,
     stream::Stream,
 };
 
@@ -97,8 +94,6 @@ struct Link {
     consumer: String,
     dead_letter_subject: String,
     window: usize,
-    /// The stream's name and creation time, so that a recreated stream gets a different id.
-    stream_id: String,
 }
 
 impl NatsSource {
@@ -127,7 +122,6 @@ impl NatsSource {
         let info = consumer.cached_info();
         self.check_dead_letter_subject(&info.config).await?;
 
-        let stream_id = stream_id(&stream)?;
         let stored = StoredMessages {
             context: self.context.clone(),
             stream: self.stream.clone(),
@@ -151,7 +145,6 @@ impl NatsSource {
             consumer: self.consumer.clone(),
             dead_letter_subject: self.dead_letter_subject.clone(),
             window,
-            stream_id,
         });
         Ok(Subscription {
             puller,
@@ -277,12 +270,13 @@ impl Source for NatsSource {
             return Err(SourceError::permanent(reason));
         }
 
+        let position = position_of(&self.stream, &fetched.message);
         let receipt = NatsReceipt {
             consumer_sequence: fetched.consumer_sequence,
-            stream_sequence: fetched.message.sequence,
+            position: position.clone(),
             link: Arc::clone(&subscription.link),
         };
-        let delivery = headers::to_delivery(fetched.message, &subscription.link.stream_id);
+        let delivery = headers::to_delivery(fetched.message, position);
         Ok(Some(Received::new(delivery, receipt)))
     }
 
@@ -297,14 +291,15 @@ impl Source for NatsSource {
 pub struct NatsReceipt {
     /// `None` for a message that was read directly from the stream.
     consumer_sequence: Option<u64>,
-    stream_sequence: u64,
+    /// Where this copy is stored. The delivery of a replayed dead letter has its original position.
+    position: String,
     link: Arc<Link>,
 }
 
 impl fmt::Debug for NatsReceipt {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("NatsReceipt")
-            .field("sequence", &self.stream_sequence)
+            .field("position", &self.position)
             .finish_non_exhaustive()
     }
 }
@@ -325,10 +320,7 @@ impl Receipt for NatsReceipt {
     ) -> Result<(), BoxError> {
         let link = &self.link;
         // The id is the same in every attempt, so NATS drops a dead letter that is sent twice.
-        let id = format!(
-            "{}:{}:{}",
-            link.stream_id, link.consumer, self.stream_sequence
-        );
+        let id = format!("{}:{}", link.consumer, self.position);
         let headers = headers::for_dead_letter(delivery, extra_headers, &id)?;
         let subject = link.dead_letter_subject.clone();
         let payload = delivery.payload.clone().into();
@@ -350,9 +342,12 @@ impl Receipt for NatsReceipt {
     }
 }
 
-/// Returns the stream's name and creation time, which tell it from an earlier one of that name.
-fn stream_id(stream: &Stream) -> Result<String, BoxError> {
-    let info = stream.cached_info();
-    let created = SystemTime::from(info.created).duration_since(UNIX_EPOCH)?;
-    Ok(format!("{}@{}", info.config.name, created.as_nanos()))
+/// The place of a message in its stream.
+///
+/// A recreated stream repeats the sequence numbers, so the position includes the time at which the
+/// message was stored. The stream's creation time would not do: NATS 2.9 and 2.12 report another
+/// one after an update and a restart.
+fn position_of(stream: &str, message: &StreamMessage) -> String {
+    let stored_at = message.time.unix_timestamp_nanos();
+    format!("nats:{stream}@{stored_at}:{}", message.sequence)
 }

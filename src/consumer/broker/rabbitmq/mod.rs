@@ -40,6 +40,9 @@ const NOT_ALLOWED: u16 = 530;
 /// `x-death.0.queue`. The properties `content-type`, `content-encoding`, `correlation-id`,
 /// `reply-to`, `type` and `app-id` appear as headers too.
 ///
+/// A dead letter is always persistent. It keeps all properties and headers of its message, except
+/// the properties `expiration` and `user-id`, and the headers `CC`, `BCC` and `x-delivery-count`.
+///
 /// # The delivery limit
 /// A restart, or a message that is unacknowledged for 30 minutes, returns all prefetched messages.
 /// A quorum queue of RabbitMQ 4 drops a message that has returned 20 times. To prevent that:

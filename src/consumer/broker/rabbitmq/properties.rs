@@ -149,10 +149,10 @@ fn to_bytes(scalar: &AMQPValue) -> Vec<u8> {
     text.into_bytes()
 }
 
-/// Builds the properties for a copy of a message. The copy is always persistent. It keeps only the
-/// text properties, the id, the timestamp and the headers that [`headers_for_copy`] selects.
+/// Builds the properties for a copy of a message. The copy is always persistent.
 ///
 /// It must not keep `expiration` (the copy would expire) or `user-id` (RabbitMQ would refuse it).
+/// It keeps all other properties, and the headers that [`headers_for_copy`] selects.
 pub(super) fn for_copy(
     original: &BasicProperties,
     extra_headers: &[(&str, String)],
@@ -167,6 +167,12 @@ pub(super) fn for_copy(
     }
     if let Some(id) = original.message_id() {
         copy = copy.with_message_id(id.clone());
+    }
+    if let Some(priority) = original.priority() {
+        copy = copy.with_priority(*priority);
+    }
+    if let Some(cluster) = original.cluster_id() {
+        copy = copy.with_cluster_id(cluster.clone());
     }
     if let Some(timestamp) = original.timestamp() {
         copy = copy.with_timestamp(*timestamp);

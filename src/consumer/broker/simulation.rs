@@ -1,0 +1,392 @@
+//! Runs the queue, the retry limits and the pause against backlogs and outages, under a simulated
+//! clock and with the default settings. Only the broker and the transactions are imitated.
+
+use std::time::Duration;
+
+use tokio::time::{Instant, advance};
+
+use super::{
+    delivery::RawDelivery,
+    pause::{Attempt, Pause},
+    queue::{Arrival, Held, Queue},
+    retry_limits::{Decision, RetryPolicy},
+    source::{Receipt, Received},
+};
+use crate::consumer::{BoxError, Error, ErrorKind, Message, MessageId, batch};
+
+const CONCURRENCY: usize = 10;
+const SECOND: Duration = Duration::from_secs(1);
+
+/// The broker takes this long to replace a settled message, so retries often come first.
+const BROKER_DELAY: Duration = Duration::from_millis(20);
+
+#[derive(Debug, Clone, Copy)]
+struct Scenario {
+    messages: usize,
+    /// The time between two messages. It is zero for a backlog.
+    interval: Duration,
+    prefetch: usize,
+    batch_size: usize,
+    keys: Option<usize>,
+    threshold: Option<usize>,
+    /// The probability that the message with this index is bad, which means that it always fails.
+    bad_share: fn(usize) -> f64,
+    /// The probability that a good message fails, by the time since the start.
+    failure_rate: fn(Duration) -> f64,
+    duration: Duration,
+}
+
+const BACKLOG: Scenario = Scenario {
+    messages: 1_000,
+    interval: Duration::ZERO,
+    prefetch: 200,
+    batch_size: 1,
+    keys: None,
+    threshold: Some(10),
+    bad_share: |_| 0.0,
+    failure_rate: |_| 0.0,
+    duration: Duration::from_secs(2_400),
+};
+
+#[derive(Debug, Default)]
+struct Outcome {
+    good_left: usize,
+    bad_left: usize,
+    good_dead_letters: usize,
+    /// The time from the start to the last commit.
+    last_commit: Duration,
+    /// The number of rounds in which a retry has run during a pause.
+    rounds: usize,
+}
+
+/// The receipt of the message with this index.
+struct Index(usize);
+
+impl Receipt for Index {
+    async fn ack(self) -> Result<(), BoxError> {
+        Ok(())
+    }
+
+    async fn dead_letter(&self, _: &RawDelivery, _: &[(&str, String)]) -> Result<(), BoxError> {
+        Ok(())
+    }
+}
+
+struct Transaction {
+    batch: Vec<Held<Index>>,
+    attempt: Attempt,
+    ends_at: Instant,
+    culprit: Option<usize>,
+}
+
+struct Simulation {
+    scenario: Scenario,
+    start: Instant,
+    is_bad: Vec<bool>,
+    delivered: usize,
+    next_fetch: Instant,
+    queue: Queue<Index>,
+    policy: RetryPolicy,
+    pause: Pause,
+    running: Vec<Transaction>,
+    /// When the last round that was counted began.
+    last_round: Option<Instant>,
+    outcome: Outcome,
+}
+
+impl Simulation {
+    fn new(scenario: Scenario) -> Self {
+        let draw = |index| fastrand::f64() < (scenario.bad_share)(index);
+        let is_bad: Vec<bool> = (0..scenario.messages).map(draw).collect();
+        let bad = is_bad.iter().filter(|is_bad| **is_bad).count();
+        let policy = RetryPolicy::default();
+        Self {
+            scenario,
+            start: Instant::now(),
+            is_bad,
+            delivered: 0,
+            next_fetch: Instant::now(),
+            queue: Queue::new(scenario.batch_size),
+            pause: Pause::new(scenario.threshold, policy.backoff),
+            policy,
+            running: Vec::new(),
+            last_round: None,
+            outcome: Outcome {
+                good_left: scenario.messages - bad,
+                bad_left: bad,
+                ..Outcome::default()
+            },
+        }
+    }
+
+    /// When the broker delivers the next message. `None` if there is no message or no room.
+    fn next_delivery(&self) -> Option<Instant> {
+        let published_at = self.start + self.scenario.interval * self.delivered as u32;
+        let is_possible = self.delivered < self.scenario.messages && !self.is_prefetch_full();
+        is_possible.then_some(published_at.max(self.next_fetch))
+    }
+
+    fn is_prefetch_full(&self) -> bool {
+        self.queue.len() >= self.scenario.prefetch
+    }
+
+    fn deliver(&mut self) {
+        while self.next_delivery().is_some_and(|at| at <= Instant::now()) {
+            let index = self.delivered;
+            let id = MessageId::new(index.to_string()).unwrap();
+            let key = self.scenario.keys.map(|keys| index % keys);
+            self.queue.push(Arrival {
+                received: Received::new(RawDelivery::new("orders", ""), Index(index)),
+                id: Some(id.clone()),
+                ordering_key: key.map(|key| key.to_string().into()),
+                has_place_in_order: true,
+                message: Ok(Message::new(id, "orders")),
+            });
+            self.delivered += 1;
+        }
+        if self.is_prefetch_full() {
+            self.next_fetch = Instant::now() + BROKER_DELAY;
+        }
+    }
+
+    fn start_transactions(&mut self) {
+        while self.running.len() < CONCURRENCY
+            && let Some(batch) = self.queue.take(Duration::ZERO, self.pause.retries_from())
+        {
+            let round = self.pause.retries_from().filter(|_| !batch[0].is_untried());
+            if round.is_some() && round != self.last_round {
+                self.last_round = round;
+                self.outcome.rounds += 1;
+            }
+
+            let rate = (self.scenario.failure_rate)(self.start.elapsed());
+            let fails = |held: &Held<Index>| self.is_bad[held.receipt.0] || fastrand::f64() < rate;
+            let culprit = batch.iter().position(fails);
+            // A failure is faster than a commit, which makes failures in a row more likely.
+            let duration_ms = fastrand::u64(if culprit.is_some() { 1..5 } else { 5..15 });
+            self.running.push(Transaction {
+                attempt: Attempt {
+                    started_at: Instant::now(),
+                    is_first: batch.iter().all(Held::is_untried),
+                    is_prefetch_full: self.is_prefetch_full(),
+                },
+                batch,
+                ends_at: Instant::now() + Duration::from_millis(duration_ms),
+                culprit,
+            });
+        }
+    }
+
+    fn next_event(&self) -> Option<Instant> {
+        let retry = self
+            .queue
+            .next_deadline(Duration::ZERO, self.pause.retries_from())
+            .filter(|_| self.running.len() < CONCURRENCY);
+        let ends = self.running.iter().map(|running| running.ends_at);
+        ends.chain(retry).chain(self.next_delivery()).min()
+    }
+
+    fn finish(&mut self, mut transaction: Transaction) {
+        let (now, attempt) = (Instant::now(), transaction.attempt);
+        match (&mut transaction.batch[..], transaction.culprit) {
+            (_, None) => {
+                self.pause.record_commit(attempt, now);
+                self.outcome.last_commit = self.start.elapsed();
+                return self.settle(&transaction.batch);
+            }
+            ([held], Some(_)) => {
+                let error = Error::new(ErrorKind::Handler, "503");
+                held.max_batch = 1;
+                held.history.record_failure(&error, 0, &self.pause, now);
+                let failed = held.as_failed(attempt);
+                let history = &mut held.history;
+                let decision = self
+                    .policy
+                    .decide(history, &error, failed, &mut self.pause, now);
+                let Decision::Retry { after, .. } = decision else {
+                    self.outcome.good_dead_letters += usize::from(!self.is_bad[held.receipt.0]);
+                    return self.settle(&transaction.batch);
+                };
+                held.delay(now, after);
+            }
+            (messages, culprit) => {
+                for part in batch::split(messages.len(), culprit) {
+                    for held in &mut messages[part.clone()] {
+                        held.max_batch = part.len();
+                    }
+                }
+            }
+        }
+        self.queue.put_back(transaction.batch);
+    }
+
+    fn settle(&mut self, batch: &[Held<Index>]) {
+        if self.is_prefetch_full() {
+            self.next_fetch = Instant::now() + BROKER_DELAY;
+        }
+        self.queue.mark_settled(batch);
+        for held in batch {
+            match self.is_bad[held.receipt.0] {
+                true => self.outcome.bad_left -= 1,
+                false => self.outcome.good_left -= 1,
+            }
+        }
+    }
+}
+
+/// Runs until the scenario's time is over, or until no message is left. The random numbers are the
+/// same in each run, unless the variable `SIMULATION_SEED` chooses others.
+async fn simulate(scenario: Scenario) -> Outcome {
+    let seed = std::env::var("SIMULATION_SEED").map_or(0, |seed| seed.parse().unwrap());
+    fastrand::seed(seed);
+    let mut simulation = Simulation::new(scenario);
+    let end = simulation.start + scenario.duration;
+    while let Some(next) = simulation.next_event().filter(|next| *next < end) {
+        advance(next - Instant::now()).await;
+        let has_ended = |running: &mut Transaction| running.ends_at <= Instant::now();
+        let ended: Vec<_> = simulation.running.extract_if(.., has_ended).collect();
+        for transaction in ended {
+            simulation.finish(transaction);
+        }
+        simulation.deliver();
+        simulation.start_transactions();
+    }
+    simulation.outcome
+}
+
+/// The scenario with and without batches, and with and without ordered keys.
+fn variants(scenario: Scenario) -> [Scenario; 4] {
+    [(1, None), (50, None), (1, Some(40)), (50, Some(40))].map(|(batch_size, keys)| Scenario {
+        batch_size,
+        keys,
+        ..scenario
+    })
+}
+
+#[tokio::test(start_paused = true)]
+async fn every_good_message_of_a_backlog_is_processed_if_a_fifth_or_half_are_bad() {
+    let shares: [fn(usize) -> f64; 3] = [
+        |_| 0.2,
+        |_| 0.5,
+        // Long runs of bad messages start many pauses, also while the prefetch is full.
+        |index| f64::from(index % 30 >= 15),
+    ];
+    for bad_share in shares {
+        let backlog = Scenario {
+            messages: 400,
+            prefetch: 50,
+            bad_share,
+            ..BACKLOG
+        };
+        for scenario in variants(backlog) {
+            let outcome = simulate(scenario).await;
+            assert_eq!(outcome.good_left, 0, "{scenario:?}");
+            assert_eq!(outcome.good_dead_letters, 0, "{scenario:?}");
+            // Only the bad messages that the consumer holds at the end can remain.
+            assert!(outcome.bad_left <= scenario.prefetch, "{scenario:?}");
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn good_messages_behind_300_bad_ones_are_processed_at_once() {
+    for batch_size in [1, 50] {
+        let scenario = Scenario {
+            messages: 350,
+            prefetch: 1_000,
+            batch_size,
+            bad_share: |index| if index < 300 { 1.0 } else { 0.0 },
+            duration: SECOND,
+            ..BACKLOG
+        };
+        assert_eq!(simulate(scenario).await.good_left, 0);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn slow_traffic_in_which_half_are_bad_clears_a_burst_of_bad_messages() {
+    for interval in [SECOND / 20, SECOND] {
+        let scenario = Scenario {
+            messages: 2_000,
+            interval,
+            prefetch: 1_000,
+            bad_share: |index| match index {
+                0..300 => 1.0,
+                300..1_400 => 0.5,
+                _ => 0.0,
+            },
+            ..BACKLOG
+        };
+        let outcome = simulate(scenario).await;
+        assert_eq!((outcome.good_left, outcome.bad_left), (0, 0));
+        assert!(outcome.last_commit < interval * 2_000 + SECOND);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn without_the_pause_a_queue_of_bad_messages_is_dead_lettered_completely() {
+    let scenario = Scenario {
+        threshold: None,
+        bad_share: |_| 1.0,
+        duration: 200 * SECOND,
+        ..BACKLOG
+    };
+    assert_eq!(simulate(scenario).await.bad_left, 0);
+}
+
+/// Simulates good messages whose handler fails at this rate, as a backlog that fits in the prefetch,
+/// as a larger one, and as steady traffic. Asserts that they are all settled in the end.
+async fn simulate_good_messages(failure_rate: fn(Duration) -> f64) -> Vec<Outcome> {
+    let mut outcomes = Vec::new();
+    for (messages, interval) in [
+        (200, Duration::ZERO),
+        (600, Duration::ZERO),
+        (600, SECOND / 20),
+    ] {
+        let traffic = Scenario {
+            messages,
+            interval,
+            failure_rate,
+            ..BACKLOG
+        };
+        for scenario in variants(traffic) {
+            let outcome = simulate(scenario).await;
+            assert_eq!(outcome.good_left, 0, "{scenario:?}");
+            outcomes.push(outcome);
+        }
+    }
+    outcomes
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_complete_outage_of_ten_minutes_causes_no_dead_letter() {
+    let outage = |time: Duration| f64::from((10..600_000).contains(&time.as_millis()));
+    for outcome in simulate_good_messages(outage).await {
+        assert_eq!(outcome.good_dead_letters, 0, "{outcome:?}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_dependency_that_flaps_costs_at_most_one_message_for_each_round() {
+    let flapping = |time: Duration| f64::from(time.as_millis() % 1_200 >= 200);
+    for outcome in simulate_good_messages(flapping).await {
+        assert!(
+            outcome.good_dead_letters <= 10 + outcome.rounds,
+            "{outcome:?}"
+        );
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_dependency_that_degrades_and_then_fails_costs_at_most_one_message_for_each_round() {
+    let degrading = |time: Duration| match time.as_millis() {
+        0..500 => 0.6,
+        500..120_000 => 1.0,
+        _ => 0.0,
+    };
+    for outcome in simulate_good_messages(degrading).await {
+        // Without a pause, the suspects are retried every 10 seconds at the latest.
+        let rounds = outcome.rounds.max(120 / 10);
+        assert!(outcome.good_dead_letters <= 10 + rounds, "{outcome:?}");
+    }
+}
