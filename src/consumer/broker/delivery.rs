@@ -44,8 +44,8 @@ pub struct Delivery<Id = MessageId> {
     /// `None` for Kafka.
     pub id_property: Option<MessageId>,
     /// The place of the message in the broker's log: `kafka:TOPIC:PARTITION:OFFSET` or
-    /// `nats:STREAM@TIME:SEQUENCE`, where `TIME` is the Unix time in nanoseconds at which the server
-    /// stored the message. RabbitMQ has none.
+    /// `nats:STREAM@TIME:SEQUENCE`, where `TIME` is the Unix time in nanoseconds at which the
+    /// server stored the message. RabbitMQ has none.
     pub position: Option<String>,
 }
 

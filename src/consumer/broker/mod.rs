@@ -65,8 +65,8 @@
 //!
 //! # If every message fails
 //!
-//! A broken deployment, or a service that is down, makes good messages fail. To keep them out of the
-//! dead-letter queue, the consumer pauses, and [`Health`] reports the last error.
+//! A broken deployment, or a service that is down, makes good messages fail. To keep them out of
+//! the dead-letter queue, the consumer pauses, and [`Health`] reports the last error.
 //! [`Consumer::with_pause_threshold`] changes the number 10 in these rules, or turns them off.
 //!
 //! 1. A message becomes *suspect* if it fails and the handler then commits another message,

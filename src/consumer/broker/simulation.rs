@@ -334,8 +334,8 @@ async fn without_the_pause_a_queue_of_bad_messages_is_dead_lettered_completely()
     assert_eq!(simulate(scenario).await.bad_left, 0);
 }
 
-/// Simulates good messages whose handler fails at this rate, as a backlog that fits in the prefetch,
-/// as a larger one, and as steady traffic. Asserts that they are all settled in the end.
+/// Simulates good messages whose handler fails at this rate, as a backlog that fits in the
+/// prefetch, as a larger one, and as steady traffic. Asserts that they are all settled in the end.
 async fn simulate_good_messages(failure_rate: fn(Duration) -> f64) -> Vec<Outcome> {
     let mut outcomes = Vec::new();
     for (messages, interval) in [

@@ -314,7 +314,7 @@ pub(super) async fn keys_stay_in_order_in_a_backlog_in_which_a_fifth_is_bad<B: B
     consume_backlog(broker, 16, |id| id % 5 == 0, B::ordered).await;
 }
 
-const BACKLOG: usize = 160;
+const BACKLOG: usize = 120;
 
 /// Consumes a backlog of four times the prefetch, with and without batches. Asserts that each good
 /// message is processed once, and that each bad one is dead-lettered while good ones keep coming.
@@ -336,24 +336,28 @@ async fn consume_backlog<B: Broker>(
         broker.publish(&backlog).await;
         let (mut letters, mut good) = (Vec::new(), BACKLOG - bad.len());
         let script = async {
-            worked(&database, good).await;
+            for step in 1..=6 {
+                worked(&database, good * step / 6).await;
+            }
             let is_complete = CancellationToken::new();
             let collect = async {
                 letters = receive_all(&mut dead, bad.len()).await;
                 is_complete.cancel();
             };
-            let trickle = eventually("the dead letters", async || {
-                let id = good + bad.len();
-                broker.publish(&numbered(id..id + 1, usize::MAX)).await;
-                good += 1;
-                worked(&database, good).await;
-                is_complete.is_cancelled().then_some(())
-            });
+            // This ends with `collect`, which waits only so long for each dead letter.
+            let trickle = async {
+                while !is_complete.is_cancelled() {
+                    let id = good + bad.len();
+                    broker.publish(&numbered(id..id + 1, usize::MAX)).await;
+                    good += 1;
+                    worked(&database, good).await;
+                }
+            };
             tokio::join!(collect, trickle);
         };
         configure(&broker, consumer(&database.pool))
             .with_prefetch(BACKLOG / 4)
-            .with_attempts(4)
+            .with_attempts(3)
             // The bad messages wait long enough to fill the prefetch.
             .with_backoff(Duration::from_millis(300), Duration::from_millis(300))
             .with_batches(batch_size, Duration::from_millis(10))

@@ -56,8 +56,8 @@ pub(super) fn for_dead_letter(
     Ok(with_findable_id(headers))
 }
 
-/// Orders the headers so that NATS 2.9 finds the `Nats-Msg-Id`. It searches for the first occurrence
-/// of that text, and gives up if it is part of another header's name or value.
+/// Orders the headers so that NATS 2.9 finds the `Nats-Msg-Id`. It searches for the first
+/// occurrence of that text, and gives up if it is part of another header's name or value.
 ///
 /// A `HeaderMap` is sent in the order of its hash table, and each new one has a new random order.
 /// So the only way to change the order is to build the map again.
