@@ -3,14 +3,13 @@
 //! ARCHITECTURE.md has a map of these modules, and says which of them may use which.
 
 mod adopt;
-mod change_policy;
 mod cli;
 mod commands;
 mod config;
 mod duration;
 mod error;
 #[cfg(test)]
-mod example;
+mod fixtures;
 mod format;
 mod health;
 mod history;

@@ -1,5 +1,5 @@
 //! Behaviour of the program and the library against real servers. One binary, so that its tests
-//! share one PostgreSQL.
+//! share one PostgreSQL. Tests that need any other program belong in `tests/compatibility`.
 
 #![allow(
     clippy::unwrap_used,
@@ -8,12 +8,12 @@
 )]
 
 mod adopt;
-#[cfg(all(feature = "kafka", feature = "nats", feature = "rabbitmq"))]
 mod broker;
 mod consumer;
 mod docs;
 mod exactness;
 mod guard;
+mod harness;
 mod health;
 mod interfaces;
 mod neighbours;

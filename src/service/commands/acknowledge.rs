@@ -3,12 +3,11 @@
 //! reporting the problem.
 
 use crate::service::{
-    change_policy,
     error::{Error, Result},
     format,
     inbox::{Day, Identifier, Inbox, Partition, QualifiedName, Stage},
     postgres::{
-        Role, Script, Sql, Store, catalog,
+        Role, Script, Sql, Store, catalog, change_policy,
         ddl::comments,
         store::{doubled, partitions},
     },

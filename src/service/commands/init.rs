@@ -5,7 +5,6 @@ use serde::Serialize;
 use uuid::Uuid;
 
 use crate::service::{
-    change_policy,
     error::{Error, ErrorKind, Result},
     format,
     inbox::{
@@ -14,7 +13,7 @@ use crate::service::{
     },
     inspect::{Discovered, Remembered, UnusableTable, discover},
     postgres::{
-        Role, Script, Session, Store, advisory_locks, catalog, citus,
+        Role, Script, Session, Store, advisory_locks, catalog, change_policy, citus,
         ddl::{default_table, grants, schemas},
         retries, steps,
         store::{self, inboxes},

@@ -4,11 +4,10 @@ use serde::Serialize;
 
 use crate::clock;
 use crate::service::{
-    change_policy,
     error::{Error, Result},
     format,
     inbox::{Inbox, InvalidSetting, PartitionBy, Policy, QualifiedName, Settings},
-    postgres::Session,
+    postgres::{Session, change_policy},
     run::Context,
 };
 

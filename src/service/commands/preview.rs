@@ -4,12 +4,11 @@ use chrono::{DateTime, Utc};
 use serde::Serialize;
 
 use crate::service::{
-    change_policy,
     error::{Error, Result},
     inbox::{Day, Inbox, QualifiedName, Scope},
     inspect::UnusableTable,
     plan::{self, Action, Phase, Step},
-    postgres::{Session, ddl::keep_while},
+    postgres::{Session, change_policy, ddl::keep_while},
     run::{Context, Observation},
 };
 

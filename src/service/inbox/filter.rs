@@ -337,7 +337,7 @@ fn buckets_for(messages: i64, bucket_size: i64) -> i64 {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::service::example::*;
+    use crate::service::fixtures::*;
 
     const MILLION: i64 = 1_000_000;
 

@@ -218,7 +218,7 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
-    use crate::service::example::*;
+    use crate::service::fixtures::*;
 
     proptest! {
         #[test]

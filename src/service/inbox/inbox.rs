@@ -367,7 +367,7 @@ impl Inbox {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::service::{example::*, inbox::OnExpiry};
+    use crate::service::{fixtures::*, inbox::OnExpiry};
 
     fn retain_for(inbox: &mut Inbox, days: u32) {
         let settings = Settings {

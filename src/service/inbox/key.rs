@@ -184,7 +184,7 @@ impl fmt::Display for Key {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::service::example::*;
+    use crate::service::fixtures::*;
 
     fn index_on(columns: &[&str]) -> Index {
         unique(&name("inbox"), columns)

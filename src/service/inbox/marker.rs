@@ -106,7 +106,7 @@ impl PartitionMarker {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::service::example::day;
+    use crate::service::fixtures::day;
 
     #[test]
     fn a_partitions_comment_is_a_marker_only_if_it_is_understood_completely() {

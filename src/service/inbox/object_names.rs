@@ -65,7 +65,7 @@ impl ObjectNames {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::service::example::{day, name};
+    use crate::service::fixtures::{day, name};
 
     #[test]
     fn each_object_is_named_after_the_inbox() {

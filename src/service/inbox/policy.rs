@@ -177,7 +177,7 @@ fn is_valid_partition_schema(name: &str) -> bool {
 #[cfg(test)]
 mod tests {
     use super::{Duration, Partition, Policy};
-    use crate::service::example::*;
+    use crate::service::fixtures::*;
 
     #[test]
     fn each_setting_has_a_range() {

@@ -148,7 +148,7 @@ fn time_of_uuid(id: Uuid) -> Option<DateTime<Utc>> {
 #[cfg(test)]
 mod tests {
     use super::{Bound::*, *};
-    use crate::service::example::{at, day};
+    use crate::service::fixtures::{at, day};
 
     #[test]
     fn bounds_are_read_as_the_catalog_prints_them() {

@@ -130,7 +130,7 @@ impl RemovalRules {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::service::example::*;
+    use crate::service::fixtures::*;
 
     #[test]
     fn each_removal_rule_comes_from_the_side_that_keeps_more() {

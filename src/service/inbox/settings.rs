@@ -199,7 +199,7 @@ impl Scope {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::service::example::*;
+    use crate::service::fixtures::*;
 
     fn ahead_setting(table: Option<&str>, ahead: u16) -> Settings {
         Settings {

@@ -84,7 +84,7 @@ impl StoredPolicy {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::service::example::*;
+    use crate::service::fixtures::*;
 
     #[test]
     fn a_shortened_retention_of_version_0_5_is_stored_again_as_it_was() {

@@ -124,7 +124,7 @@ fn with_headroom(age: i64) -> i64 {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::service::example::{DAY, name};
+    use crate::service::fixtures::{DAY, name};
 
     #[test]
     fn the_advice_follows_from_the_rate_and_the_limit() {

@@ -216,7 +216,7 @@ mod tests {
     use serde_json::json;
 
     use super::{MissingAccess::*, *};
-    use crate::service::example::*;
+    use crate::service::fixtures::*;
 
     fn missing_access(facts: &Facts) -> Vec<(Identifier, MissingAccess)> {
         missing(&facts.table, &facts.inbox().stored)

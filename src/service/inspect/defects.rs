@@ -366,7 +366,7 @@ fn non_empty<T>(items: impl IntoIterator<Item = T>) -> Option<Vec<T>> {
 mod tests {
     use super::{Defect::*, *};
     use crate::service::{
-        example::*,
+        fixtures::*,
         inbox::{Citus, GuardDefect, Index, MissingAccess, ReplicaIdentity},
     };
 

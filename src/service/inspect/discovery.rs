@@ -263,7 +263,7 @@ fn forget_harmless_losses(inbox: &mut Inbox, now: DateTime<Utc>) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::service::example::*;
+    use crate::service::fixtures::*;
 
     /// The inboxes, and then the unusable tables with their defects.
     fn summary(found: &Discovered) -> String {

@@ -250,7 +250,7 @@ fn day_checksum(open: OpenDays) -> String {
 #[cfg(test)]
 mod tests {
     use super::{GuardDefect::*, *};
-    use crate::service::example::*;
+    use crate::service::fixtures::*;
 
     fn defects(facts: &Facts) -> Vec<GuardDefect> {
         facts.inbox().guard_defects().cloned().collect()

@@ -39,7 +39,7 @@ fn grants_only_select(relation: &Relation, readers: &BTreeSet<&Identifier>) -> b
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::service::example::*;
+    use crate::service::fixtures::*;
 
     #[test]
     fn the_readers_of_the_inbox_and_nobody_else_may_read_its_tables() {

@@ -112,7 +112,7 @@ fn partition_from_relation(
 #[cfg(test)]
 mod tests {
     use super::{DetachedBy::*, Stage::*, *};
-    use crate::service::{example::*, inbox::Expiry};
+    use crate::service::{fixtures::*, inbox::Expiry};
 
     /// The partitions that are listed for day 20.
     fn listed(facts: &Facts) -> Vec<Partition> {

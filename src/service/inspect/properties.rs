@@ -62,7 +62,7 @@ fn identity_to_set(table: &Parent, descendant: &Descendant) -> Option<ReplicaIde
 #[cfg(test)]
 mod tests {
     use super::{ReplicaIdentity::*, *};
-    use crate::service::example::*;
+    use crate::service::fixtures::*;
 
     /// An inbox whose only descendant is day 22.
     fn with_one_day(mut facts: Facts) -> Facts {

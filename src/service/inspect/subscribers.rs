@@ -101,7 +101,7 @@ fn includes_partition_schema(publication: &Publication, table: &Parent) -> bool 
 #[cfg(test)]
 mod tests {
     use super::{SubscriberRisk::*, *};
-    use crate::service::example::*;
+    use crate::service::fixtures::*;
 
     fn first_risk(facts: &Facts) -> Option<SubscriberRisk> {
         risky_publications(&facts.inbox())

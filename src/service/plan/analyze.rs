@@ -30,7 +30,7 @@ pub(super) fn analyze(inbox: &Inbox, now: DateTime<Utc>) -> Option<Step> {
 
 #[cfg(test)]
 mod tests {
-    use crate::service::example::*;
+    use crate::service::fixtures::*;
 
     #[test]
     fn only_today_is_analysed_and_only_if_it_has_outgrown_its_statistics() {

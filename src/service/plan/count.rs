@@ -19,7 +19,7 @@ pub(super) fn count_doubled(inbox: &Inbox, now: DateTime<Utc>) -> Option<Step> {
 mod tests {
     use super::*;
     use crate::service::{
-        example::*,
+        fixtures::*,
         inbox::{Defect, GuardDefect},
     };
 

@@ -111,7 +111,7 @@ fn free_name(inbox: &Inbox, from: DateTime<Utc>) -> QualifiedName {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::service::example::*;
+    use crate::service::fixtures::*;
 
     fn created(facts: &Facts) -> Vec<Step> {
         create(&facts.inbox(), facts.conditions)

@@ -163,7 +163,7 @@ pub(super) fn reason_to_attach(
 mod tests {
     use super::*;
     use crate::service::{
-        example::*,
+        fixtures::*,
         inbox::{Loosening, Safeguards},
     };
 

@@ -136,7 +136,7 @@ fn assume_repaired(inbox: &mut Inbox) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::service::example::*;
+    use crate::service::fixtures::*;
 
     fn predict(facts: &Facts, days: u16) -> String {
         let steps = forecast(facts.inbox(), facts.conditions, days);

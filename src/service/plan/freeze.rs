@@ -54,7 +54,7 @@ fn freeze_once_today(inbox: &Inbox, day: Day, today: Day) -> Option<Step> {
 #[cfg(test)]
 mod tests {
     use crate::service::{
-        example::*,
+        fixtures::*,
         inbox::{Citus, Wraparound},
     };
 

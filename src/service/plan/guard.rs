@@ -131,7 +131,7 @@ pub(super) fn remove_old_filters(inbox: &Inbox) -> Vec<Step> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::service::example::*;
+    use crate::service::fixtures::*;
 
     /// The first and the last day that the plan opens. `None` if it opens none.
     fn opened(facts: &Facts) -> Option<[Day; 2]> {

@@ -79,7 +79,7 @@ pub(super) fn privileges(inbox: &Inbox) -> Option<Step> {
 
 #[cfg(test)]
 mod tests {
-    use crate::service::{example::*, inbox::ReplicaIdentity};
+    use crate::service::{fixtures::*, inbox::ReplicaIdentity};
 
     #[test]
     fn each_defect_that_a_run_can_remove_has_its_step() {

@@ -151,7 +151,7 @@ mod tests {
     use std::time::Duration;
 
     use crate::service::{
-        example::*,
+        fixtures::*,
         inbox::{BYPASSED, Bound},
     };
 

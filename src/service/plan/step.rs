@@ -254,7 +254,7 @@ impl Phase {
 #[cfg(test)]
 mod tests {
     use super::{Action::*, *};
-    use crate::service::example::*;
+    use crate::service::fixtures::*;
 
     fn step(phase: Phase, action: Action) -> Step {
         Step {

@@ -2,6 +2,7 @@
 
 pub(crate) mod advisory_locks;
 pub(crate) mod catalog;
+pub(crate) mod change_policy;
 pub(crate) mod citus;
 mod connection;
 pub(crate) mod ddl;

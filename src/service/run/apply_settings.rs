@@ -6,11 +6,10 @@
 
 use super::Context;
 use crate::service::{
-    change_policy,
     error::{ErrorKind, Result},
     inbox::Inbox,
     plan::{Action, Phase, Step},
-    postgres::{Session, StepRecord, store::runs::StepOutcome},
+    postgres::{Session, StepRecord, change_policy, store::runs::StepOutcome},
 };
 
 /// Whether this process has settings for the inbox that it has not applied yet.

@@ -3,7 +3,6 @@
 mod dry_run;
 mod evidence;
 mod keys;
-mod packages;
 mod under_load;
 mod undo;
 mod undo_compares;
@@ -126,43 +125,6 @@ async fn an_interrupted_adoption_has_no_deadline() {
         (scenario.deliver(1).await, scenario.deliver(2).await),
         (Ok(0), Ok(0))
     );
-}
-
-#[tokio::test]
-async fn of_a_key_that_a_partitioned_table_has_twice_only_one_row_moves() {
-    let scenario = Scenario::empty().await;
-    let partman = "create schema partman; create extension pg_partman schema partman;
-        create table inbox (id serial, message_id uuid not null, topic text,
-            at timestamptz default clock_timestamp(), primary key (id, at), unique (at, message_id))
-            partition by range (at);
-        select partman.create_parent('public.inbox', 'at', 'native', 'daily')";
-    scenario
-        .admin
-        .execute(&format!("{partman}; {0}; {0}", insert(1)))
-        .await;
-    let command = async |arguments: &[&str]| scenario.inboxd_as("postgres", arguments).run().await;
-    command(&["adopt", "--yes"]).await.success();
-    for _ in 0..2 {
-        assert_eq!(
-            attempt(&scenario.admin, &format!("{0}; {0}", insert(1))).await,
-            Ok(0)
-        );
-        scenario.skip_days(1);
-        command(&["run"]).await.success();
-    }
-    assert_eq!(
-        scenario
-            .admin
-            .value::<i64>("select count(*) from inbox_adopted")
-            .await,
-        1
-    );
-    command(&["adopt", "--undo"])
-        .await
-        .fails(1, "(message_id) must be unique");
-    scenario.admin.execute("delete from inbox_adopted").await;
-    command(&["adopt", "--undo"]).await.success();
-    assert_eq!(attempt(&scenario.admin, &insert(1)).await, Ok(0));
 }
 
 #[tokio::test]

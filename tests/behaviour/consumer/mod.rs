@@ -20,7 +20,7 @@ use inboxd::consumer::{
 use sqlx::{PgPool, Row, postgres::PgPoolOptions};
 use tokio_util::sync::CancellationToken;
 
-use crate::support::{Database, Pgbouncer, Proxy, Server, database, inboxd};
+use crate::support::{Database, Proxy, Server, database, inboxd};
 
 /// An inbox as `inboxd init` creates it, and a table in which handlers record their work without
 /// any check.
@@ -296,35 +296,4 @@ async fn calls_that_are_dropped_leave_no_open_transaction_in_the_pool() {
     let unequal = "select count(*) from inbox full join work using (message_id)
         where inbox.topic is null or work.message_id is null and inbox.topic = 'orders'";
     assert_eq!(database.value::<i64>(unequal).await, 0);
-}
-
-/// Eight clients share two sessions, so statements that one of them prepared would meet the
-/// other's.
-#[tokio::test]
-async fn an_inbox_without_prepared_statements_works_through_pgbouncer_in_transaction_mode() {
-    let database = database().await;
-    let inbox = create_tables(&database).await.without_prepared_statements();
-    let pgbouncer = Pgbouncer::start(database.options.get_port(), "transaction").await;
-    let mut pooled = database.clone();
-    pooled.options = pooled.options.port(pgbouncer.port).extra_float_digits(None);
-    let pool = pool(&pooled, 8).await;
-    let messages: Vec<_> = (0..200)
-        .map(|number| message(&number.to_string()))
-        .collect();
-    let process = messages.iter().map(async |message| {
-        let handler = async |mut transaction: HandlerTransaction| {
-            let insert = sqlx::query("insert into work values ($1)")
-                .bind(message.id.uuid())
-                .persistent(false);
-            insert.execute(&mut *transaction).await?;
-            Ok::<_, BoxError>(())
-        };
-        inbox.process(&pool, message, handler).await.unwrap()
-    });
-    let outcomes = futures_util::future::join_all(process).await;
-    assert!(
-        outcomes
-            .iter()
-            .all(|outcome| *outcome == Outcome::Processed(()))
-    );
 }

@@ -1,7 +1,8 @@
 //! The dependencies that the docs give are enough for each Rust example.
 //!
 //! Cargo compiles the examples with all dependencies of this package, and compiling a new crate
-//! would take minutes. So this compares texts, and `snippets` checks that the list resolves.
+//! would take minutes. So this compares texts, and `tests/compatibility/snippets.rs` checks that
+//! the list resolves.
 
 use std::{fs, path::Path};
 

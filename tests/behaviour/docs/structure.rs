@@ -10,19 +10,9 @@ use crate::support::scenario::Scenario;
 const ROOT: &str = env!("CARGO_MANIFEST_DIR");
 
 /// Each may use only those before it.
-const LAYERS: [&str; 12] = [
-    "inbox",
-    "inspect",
-    "plan",
-    "postgres",
-    "history",
-    "change_policy",
-    "run",
-    "adopt",
-    "commands",
-    "health",
-    "config",
-    "server",
+const LAYERS: [&str; 11] = [
+    "inbox", "inspect", "plan", "postgres", "history", "run", "adopt", "commands", "health",
+    "config", "server",
 ];
 
 /// The files with this extension in a folder and below it, or the one file of that name.

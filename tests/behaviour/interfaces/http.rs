@@ -2,31 +2,17 @@
 
 mod access;
 
-use std::{collections::BTreeSet, process::Stdio};
-
 use chrono::{DateTime, Utc};
 use reqwest::Response;
 use serde_json::{Value, json};
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
     net::TcpStream,
-    process::Command,
     time::timeout,
 };
 use uuid::Uuid;
 
-use crate::support::{Database, PATIENCE, Proxy, Service, database, eventually, inboxd, succeeded};
-
-async fn start(config: &str) -> (Database, Service) {
-    let database = database().await;
-    inboxd(&database, &["init"]).run().await.success();
-    let service = inboxd(&database, &["serve"]).config(config).start();
-    eventually("the service answers", async || {
-        service.request("GET", "/livez").send().await.ok()
-    })
-    .await;
-    (database, service)
-}
+use crate::support::{PATIENCE, Proxy, Service, database, eventually, inboxd, serve_new_inbox};
 
 async fn json(response: Response) -> Value {
     response.json().await.unwrap()
@@ -50,7 +36,7 @@ async fn put(service: &Service, path: &str, body: Value, status: u16) {
 
 #[tokio::test]
 async fn a_day_on_hold_is_shown_at_once_and_until_its_release() {
-    let (database, service) = start("").await;
+    let (database, service) = serve_new_inbox("").await;
     let day: String = database
         .value("select to_char(now() at time zone 'UTC', 'YYYY-MM-DD')")
         .await;
@@ -79,7 +65,7 @@ async fn a_day_on_hold_is_shown_at_once_and_until_its_release() {
 
 #[tokio::test]
 async fn a_message_is_found_and_forgotten_unless_it_is_in_progress() {
-    let (database, service) = start("").await;
+    let (database, service) = serve_new_inbox("").await;
     let id = Uuid::from_u128(1);
     let path = format!("/v1/messages?key={id}");
     call(&service, "GET", &path, 404).await;
@@ -114,7 +100,7 @@ async fn a_message_is_found_and_forgotten_unless_it_is_in_progress() {
 
 #[tokio::test]
 async fn a_run_can_be_started_and_followed_and_a_pause_keeps_it_from_working() {
-    let (database, service) = start("").await;
+    let (database, service) = serve_new_inbox("").await;
     let finished = async || {
         let started = call(&service, "POST", "/v1/runs", 202).await;
         let location = started.headers()["location"].to_str().unwrap().to_owned();
@@ -159,7 +145,7 @@ async fn a_run_can_be_started_and_followed_and_a_pause_keeps_it_from_working() {
 
 #[tokio::test]
 async fn errors_are_problems_with_a_stable_type_and_the_description_is_complete() {
-    let (_database, service) = start("").await;
+    let (_database, service) = serve_new_inbox("").await;
     let cases = [
         ("GET", "/v1/nothing", 404, "not-found"),
         ("GET", "/v1/inboxes/other", 404, "not-found"),
@@ -188,117 +174,10 @@ async fn errors_are_problems_with_a_stable_type_and_the_description_is_complete(
     );
     assert_eq!(
         document["paths"].as_object().unwrap().len(),
-        16,
+        17,
         "{:?}",
         document["paths"]
     );
-}
-
-#[tokio::test]
-async fn the_metrics_are_well_formed_and_include_those_of_the_alerts_and_the_dashboard() {
-    let (_database, service) = start("").await;
-    let metrics = eventually("duplicates are counted", async || {
-        let metrics = call(&service, "GET", "/metrics", 200)
-            .await
-            .text()
-            .await
-            .unwrap();
-        metrics
-            .contains("inboxd_duplicates_total{")
-            .then_some(metrics)
-    })
-    .await;
-    let mut promtool = Command::new("promtool")
-        .args(["check", "metrics"])
-        .stdin(Stdio::piped())
-        .stdout(Stdio::piped())
-        .stderr(Stdio::piped())
-        .spawn()
-        .expect("promtool: run tests/setup");
-    promtool
-        .stdin
-        .take()
-        .unwrap()
-        .write_all(metrics.as_bytes())
-        .await
-        .unwrap();
-    let output = promtool.wait_with_output().await.unwrap();
-    assert!(
-        output.status.success() && output.stdout.is_empty() && output.stderr.is_empty(),
-        "{output:?}"
-    );
-
-    let used = [
-        include_str!("../../../deploy/alerts.yml"),
-        include_str!("../../../deploy/dashboard.json"),
-    ]
-    .concat();
-    let names: BTreeSet<&str> = used
-        .split(|character: char| !character.is_ascii_alphanumeric() && character != '_')
-        .filter(|word| word.starts_with("inboxd_"))
-        .collect();
-    assert!(names.len() > 5, "{names:?}");
-    for name in names {
-        assert!(
-            metrics.contains(&format!("# TYPE {name} ")),
-            "{name} in {metrics}"
-        );
-    }
-}
-
-#[tokio::test]
-async fn no_request_causes_a_fault_or_an_answer_that_is_not_described() {
-    let (database, service) = start("").await;
-    let day: String = database
-        .value("select (now() at time zone 'UTC')::date::text")
-        .await;
-    run_schemathesis(&service, &day).await;
-    let commands: i64 = database
-        .value("select count(distinct description) from inboxd.events where actor = 'local'")
-        .await;
-    assert!(commands >= 3, "only {commands} commands were accepted");
-}
-
-/// Sends generated requests, and compares the answers with the OpenAPI document.
-pub(crate) async fn run_schemathesis(service: &Service, day: &str) {
-    const CHECKS: &str = "not_a_server_error,status_code_conformance,content_type_conformance,\
-                          response_schema_conformance";
-    // Names that nobody would guess. Now and then others are tried too.
-    let mut config = format!(
-        "dictionaries.name.values = ['public.inbox']\ndictionaries.day.values = ['{day}']\n"
-    );
-    for name in ["name", "day"] {
-        config +=
-            &format!("parameters.'path.{name}' = {{ dictionary = '{name}', probability = 0.8 }}\n");
-    }
-    // The other operations need the inbox to stay.
-    config +=
-        "[[operations]]\ninclude-operation-id = 'unmanage_inbox'\nparameters.'path.name' = 'other'";
-    std::fs::write(service.folder().join("schemathesis.toml"), config).unwrap();
-    let mut schemathesis = Command::new("python3");
-    schemathesis
-        .args([
-            "-m",
-            "schemathesis.cli",
-            "run",
-            &format!("{}/openapi.json", service.url),
-        ])
-        .args([
-            "--checks",
-            CHECKS,
-            "--max-examples",
-            "5",
-            "--generation-deterministic",
-            "--no-color",
-        ])
-        .env("PYTHONPATH", "/var/tmp/inboxd-schemathesis")
-        .current_dir(service.folder())
-        .kill_on_drop(true);
-    let output = timeout(PATIENCE * 3, schemathesis.output())
-        .await
-        .expect("it ends")
-        .unwrap();
-    succeeded(output);
 }
 
 #[tokio::test]

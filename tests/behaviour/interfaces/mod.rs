@@ -1,6 +1,6 @@
 //! The command line, the configuration, the HTTP API and the page.
 
 mod cli;
-pub(crate) mod http;
+mod http;
 mod input;
-pub(crate) mod page;
+mod page;

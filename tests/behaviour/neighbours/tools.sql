@@ -17,15 +17,6 @@ reindex table concurrently inbox
 $ reindexdb --concurrently --dbname "$DB"
 -- concurrent
 
-$ psql "$DB" -c "create extension pg_repack"; pg_repack --parent-table inbox
--- concurrent
-
-$ psql "$DB" -c "create extension pg_repack"; pg_repack -t {day} --order-by topic
--- concurrent
-
-$ psql "$DB" -c "create extension pg_repack"; pg_repack --parent-table inbox --only-indexes
--- concurrent
-
 $ pg_dump "$DB" >/dev/null
 
 $ pg_dump "$DB" --serializable-deferrable --format custom >/dev/null

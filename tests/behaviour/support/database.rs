@@ -72,7 +72,7 @@ impl Database {
     pub(crate) async fn psql(&self, script: &str) -> Result<String, String> {
         let file = tempfile::NamedTempFile::new().unwrap();
         std::fs::write(&file, script).unwrap();
-        let mut psql = tokio::process::Command::new("psql");
+        let mut psql = tokio::process::Command::new(programs().join("psql"));
         psql.args(["-X", "-v", "ON_ERROR_STOP=1", &self.url, "-f"])
             .arg(file.path());
         let output = psql.output().await.unwrap();

@@ -7,7 +7,9 @@
     reason = "each test binary uses a part of this"
 )]
 
+pub(crate) mod broker;
 mod clock;
+pub(crate) mod comparison;
 pub(crate) mod consumer;
 mod database;
 pub(crate) mod filter;
@@ -19,8 +21,8 @@ mod program;
 mod proxy;
 pub(crate) mod rabbitmq;
 pub(crate) mod scenario;
+pub(crate) mod shards;
 pub(crate) mod standby;
-mod tests;
 pub(crate) mod traffic;
 
 use std::collections::BTreeSet;
@@ -33,7 +35,7 @@ pub(crate) use database::Database;
 pub(crate) use pgbouncer::Pgbouncer;
 pub(crate) use postgres::{Server, database, programs};
 pub(crate) use process::Process;
-pub(crate) use program::{Output, Program, Service, inboxd};
+pub(crate) use program::{Output, Program, Service, inboxd, serve_new_inbox};
 pub(crate) use proxy::Proxy;
 
 /// How long a test waits for something that should take a moment, on a busy machine.

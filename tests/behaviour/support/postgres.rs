@@ -16,6 +16,10 @@ use super::{Clock, Database, free_port};
 /// The account `nobody`. PostgreSQL refuses to run as root.
 const NOBODY: u32 = 65_534;
 
+const HOW_TO_INSTALL: &str = "these tests need the programs of PostgreSQL 14 or later. On Debian \
+    and Ubuntu, install them with `apt-get install postgresql`. Elsewhere, install PostgreSQL and \
+    set INBOXD_TEST_PG_BINDIR to the folder that contains initdb";
+
 const INITDB: &str = "-D data -U postgres -A trust -E UTF8 --locale=C --no-sync";
 
 const USUAL_SETTINGS: [(&str, &str); 5] = [
@@ -260,16 +264,20 @@ pub(crate) async fn database() -> Database {
     }
 }
 
-/// The folder of the server's programs. The default is the newest version that Debian installed.
+/// The folder of the server's programs. The default is the newest version that Debian installed,
+/// or else the one in `PATH`.
 pub(crate) fn programs() -> PathBuf {
     let newest = || {
         let initdb = glob::glob("/usr/lib/postgresql/??/bin/initdb").unwrap();
         Some(initdb.flatten().max()?.parent()?.to_owned())
     };
+    let in_path = || Some(which::which("initdb").ok()?.parent()?.to_owned());
     let chosen = std::env::var_os("INBOXD_TEST_PG_BINDIR").map(PathBuf::from);
     chosen
         .or_else(newest)
-        .expect("PostgreSQL is missing: run tests/setup, or set INBOXD_TEST_PG_BINDIR")
+        .or_else(in_path)
+        .filter(|folder| folder.join("initdb").exists())
+        .expect(HOW_TO_INSTALL)
 }
 
 /// One of the server's programs, run in `folder` by an account that may run it.

@@ -10,7 +10,7 @@ use serde_json::Value;
 use tempfile::TempDir;
 use tokio::process::{Child, Command};
 
-use super::{Clock, Database, PATIENCE, eventually, free_port};
+use super::{Clock, Database, PATIENCE, database, eventually, free_port};
 
 /// A command line of `inboxd`, with nothing from the test's own environment that would configure
 /// it.
@@ -45,6 +45,18 @@ pub(crate) fn inboxd(database: &Database, arguments: &[&str]) -> Program {
     let folder = tempfile::tempdir().unwrap();
     command.current_dir(&folder);
     Program { command, folder }
+}
+
+/// A new inbox on the shared server, and a service for it with this configuration.
+pub(crate) async fn serve_new_inbox(config: &str) -> (Database, Service) {
+    let database = database().await;
+    inboxd(&database, &["init"]).run().await.success();
+    let service = inboxd(&database, &["serve"]).config(config).start();
+    eventually("the service answers", async || {
+        service.request("GET", "/livez").send().await.ok()
+    })
+    .await;
+    (database, service)
 }
 
 impl Program {

@@ -385,7 +385,7 @@ pub(crate) struct Function {
 
 #[cfg(test)]
 mod tests {
-    use crate::service::example::*;
+    use crate::service::fixtures::*;
 
     #[test]
     fn only_inboxds_own_plain_tables_count_as_filters() {

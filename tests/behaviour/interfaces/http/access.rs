@@ -105,7 +105,7 @@ async fn the_file_of_a_token_is_read_for_each_request() {
 
 #[tokio::test]
 async fn without_tokens_a_name_that_leads_here_gives_no_access() {
-    let (_database, service) = start("").await;
+    let (_database, service) = serve_new_inbox("").await;
     let renamed = service
         .request("GET", "/v1/status")
         .header("host", "evil.example.org:8087")
@@ -117,7 +117,7 @@ async fn without_tokens_a_name_that_leads_here_gives_no_access() {
 
 #[tokio::test]
 async fn without_tokens_a_reverse_proxy_on_this_host_gives_no_access() {
-    let (_database, service) = start("").await;
+    let (_database, service) = serve_new_inbox("").await;
     for header in [
         "x-forwarded-for",
         "x-forwarded-host",
@@ -155,7 +155,7 @@ async fn more_slow_clients_than_file_descriptors_stop_neither_probes_nor_runs() 
 
 #[tokio::test]
 async fn a_client_that_never_ends_its_headers_is_disconnected() {
-    let (_database, service) = start("").await;
+    let (_database, service) = serve_new_inbox("").await;
     let mut client = send_part(&service, "GET /livez HTTP/1.1\r\nhost").await;
     assert!(
         timeout(PATIENCE, client.read_to_end(&mut Vec::new()))

@@ -11,10 +11,7 @@ use tokio::{
 
 use crate::support::{Database, PATIENCE, scenario::Scenario, succeeded};
 
-const DRIVERS: &str = concat!(
-    env!("CARGO_MANIFEST_DIR"),
-    "/tests/behaviour/adopt/packages"
-);
+const DRIVERS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/compatibility/packages");
 const PYTHON_PACKAGES: &str = "/var/tmp/inboxd-python-packages";
 
 fn driver(file: &str, database: &Database) -> Command {

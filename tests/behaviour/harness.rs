@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use chrono::{DateTime, TimeDelta, TimeZone, Utc};
 use sqlx::Connection;
 
-use super::{Database, Proxy, Server, database};
+use crate::support::{Database, PATIENCE, Proxy, Server, database};
 
 #[tokio::test]
 async fn a_server_and_other_processes_follow_a_stepped_clock_and_timeouts_do_not() {
@@ -49,7 +49,7 @@ async fn a_server_and_other_processes_follow_a_stepped_clock_and_timeouts_do_not
             .unwrap_err();
         let waited = start.elapsed();
         assert!(
-            (Duration::from_millis(250)..super::PATIENCE).contains(&waited),
+            (Duration::from_millis(250)..PATIENCE).contains(&waited),
             "{waited:?}"
         );
     }

@@ -5,14 +5,14 @@
 
 use chrono::{DateTime, Utc};
 
+use super::{
+    Audit, Event, EventKind, Session, catalog,
+    ddl::{comments, keep_while},
+    store::{self, inboxes},
+};
 use crate::service::{
     error::{Error, Result},
     inbox::{Inbox, QualifiedName, Settings},
-    postgres::{
-        Audit, Event, EventKind, Session, catalog,
-        ddl::{comments, keep_while},
-        store::{self, inboxes},
-    },
 };
 
 /// Stores the settings in the inbox's policy, in one transaction that blocks no insert. It also

@@ -2,7 +2,7 @@
 //! broker's client, and memory with a backlog. Disk flushes are on.
 //!
 //! ```sh
-//! cargo test --release --all-features --test behaviour broker -- \
+//! cargo test --release --all-features --test compatibility broker -- \
 //!     --ignored --nocapture --test-threads 1
 //! ```
 

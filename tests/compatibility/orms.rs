@@ -10,11 +10,8 @@ use tokio::process::Command;
 
 use crate::support::scenario::Scenario;
 
-const PAGE: &str = include_str!("../../../docs/orms.md");
-const DRIVERS: &str = concat!(
-    env!("CARGO_MANIFEST_DIR"),
-    "/tests/behaviour/neighbours/orms"
-);
+const PAGE: &str = include_str!("../../docs/orms.md");
+const DRIVERS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/compatibility/orms");
 const NODE_MODULES: &str = "/var/tmp/inboxd-node-orms/node_modules";
 const PYTHON_PACKAGES: &str = "/var/tmp/inboxd-python-orms";
 const CHECK_VIOLATION: &str = "23514";

@@ -1,0 +1,160 @@
+//! Consumers, messages and handlers for the tests of `inboxd::consumer::broker`. Those tests import
+//! all of this module, including what it imports itself.
+
+pub(crate) use std::{future::pending, ops::Range, time::Duration};
+
+pub(crate) use inboxd::consumer::{
+    Failure, HandlerTransaction, Inbox,
+    broker::{
+        Consumer, Delivery, Demand, Health, ID_HEADER, IdSource, REASON_HEADER, RawDelivery,
+        Receipt, Source, Status,
+    },
+};
+pub(crate) use sqlx::{PgPool, postgres::PgPoolOptions};
+pub(crate) use tokio::time::timeout;
+pub(crate) use tokio_util::sync::CancellationToken;
+
+pub(crate) use super::{Database, PATIENCE, Proxy, Server, database, eventually, inboxd};
+
+pub(crate) const QUEUE: &str = "orders";
+pub(crate) const DEAD_LETTERS: &str = "dead";
+
+/// An inbox, and a table in which handlers record their work without any check.
+pub(crate) async fn prepare(database: Database) -> Database {
+    inboxd(&database, &["init"]).run().await.success();
+    let work = "create table work (step serial, id text, key bytea, attempt int)";
+    database.execute(work).await;
+    database
+}
+
+pub(crate) async fn prepared() -> Database {
+    prepare(database().await).await
+}
+
+pub(crate) fn consumer(pool: &PgPool) -> Consumer {
+    named("billing", "inbox", pool)
+}
+
+pub(crate) fn named(name: &str, inbox: &str, pool: &PgPool) -> Consumer {
+    let inbox = Inbox::new(inbox)
+        .unwrap()
+        .with_lock_timeout(Duration::from_millis(500));
+    Consumer::new(name, inbox, pool.clone(), IdSource::header("event-id"))
+        .with_backoff(Duration::from_millis(10), Duration::from_millis(100))
+}
+
+pub(crate) fn message(id: impl ToString, payload: &str) -> RawDelivery {
+    Delivery::new(QUEUE, payload).with_header("event-id", id.to_string())
+}
+
+/// Sound messages whose ids are numbers, spread over a number of keys.
+pub(crate) fn numbered(ids: Range<usize>, keys: usize) -> Vec<RawDelivery> {
+    ids.map(|id| message(id, "sound").with_header("key", (id % keys).to_string()))
+        .collect()
+}
+
+pub(crate) fn key(delivery: &Delivery) -> Option<String> {
+    delivery.header("key").map(String::from)
+}
+
+pub(crate) async fn record(
+    mut transaction: HandlerTransaction,
+    delivery: Delivery,
+) -> anyhow::Result<()> {
+    sqlx::query("insert into work (id, key, attempt) values ($1, $2, $3)")
+        .bind(delivery.id.as_str())
+        .bind(delivery.key)
+        .bind(delivery.attempt as i32)
+        .execute(&mut *transaction)
+        .await?;
+    Ok(())
+}
+
+/// A handler that records its work, and then fails as its message says.
+pub(crate) async fn work(
+    transaction: HandlerTransaction,
+    delivery: Delivery,
+) -> anyhow::Result<()> {
+    record(transaction, delivery.clone()).await?;
+    let reason = format!("attempt {}", delivery.attempt);
+    match delivery.payload.as_slice() {
+        b"malformed" => Err(Failure::reject(reason).into()),
+        b"poison" => Err(std::io::Error::other(reason).into()),
+        _ => Ok(()),
+    }
+}
+
+/// Messages for which [`work`] always fails, each with a key of its own.
+pub(crate) fn poison(numbers: Range<usize>) -> Vec<RawDelivery> {
+    numbers
+        .map(|number| message(format!("bad {number}"), "poison"))
+        .collect()
+}
+
+/// Waits until the work of this many messages is committed. On a busy machine, it is enough that
+/// each hundred of them comes in time.
+pub(crate) async fn worked(database: &Database, messages: usize) {
+    for messages in (100..messages).step_by(100).chain([messages]) {
+        let query = format!("select from work having count(*) >= {messages}");
+        database.wait_for(&query).await;
+    }
+}
+
+pub(crate) async fn assert_worked_once_in_order(database: &Database, messages: usize) {
+    let query = "select array[count(*), count(distinct id), count(*) filter (where is_late)]
+        from (select id, lag(id::int) over (partition by key order by step) > id::int
+                and key is not null as is_late from work) as work";
+    let (found, all): (Vec<i64>, _) = (database.value(query).await, messages as i64);
+    assert_eq!(found, [all, all, 0], "rows, messages, out of order");
+}
+
+pub(crate) async fn paused(health: &Health, cause: &str) {
+    let is_paused = || matches!(health.status(), Status::Paused(reason) if reason.contains(cause));
+    eventually(&format!("a pause for {cause:?}"), async || {
+        is_paused().then_some(())
+    })
+    .await;
+}
+
+pub(crate) async fn working(health: &Health) {
+    let is_working = async || (health.status() == Status::Working).then_some(());
+    eventually("a working consumer", is_working).await;
+}
+
+/// The error with which a run ends.
+pub(crate) async fn refusal(consumer: Consumer, source: impl Source) -> String {
+    let health = consumer.health();
+    let too_late = async {
+        tokio::time::sleep(PATIENCE).await;
+        panic!("the run goes on: {:?}", health.status());
+    };
+    consumer
+        .run(source, too_late, work)
+        .await
+        .unwrap_err()
+        .to_string()
+}
+
+pub(crate) async fn connected<S: Source>(mut source: S) -> S {
+    eventually("the broker", async || {
+        source.connect(Demand::default()).await.ok()
+    })
+    .await;
+    source
+}
+
+/// The next message, acknowledged, unless none comes in time.
+pub(crate) async fn receive(source: &mut impl Source, patience: Duration) -> Option<RawDelivery> {
+    let received = timeout(patience, source.next()).await.ok()?.unwrap()?;
+    received.receipt.ack().await.unwrap();
+    Some(received.delivery)
+}
+
+/// Takes this many dead letters from their queue.
+pub(crate) async fn receive_all(dead: &mut impl Source, count: usize) -> Vec<RawDelivery> {
+    let mut letters = Vec::new();
+    for _ in 0..count {
+        letters.push(receive(dead, PATIENCE).await.expect("a dead letter"));
+    }
+    letters
+}

@@ -1,0 +1,123 @@
+//! The web UI in a real browser, for one database and for many.
+
+use std::collections::BTreeSet;
+
+use serde_json::Value;
+use tokio::{process::Command, time::timeout};
+
+use crate::support::{
+    Database, PATIENCE, eventually,
+    scenario::{Scenario, attempt, insert, message_id},
+    shards::{Shards, name},
+    succeeded,
+};
+
+/// Runs a script of the folder `browser`.
+async fn run_browser(script: &str, arguments: &[&str]) {
+    let mut node = Command::new("node");
+    node.current_dir(concat!(
+        env!("CARGO_MANIFEST_DIR"),
+        "/tests/compatibility/browser"
+    ));
+    let output = node.arg(script).args(arguments).kill_on_drop(true).output();
+    succeeded(
+        timeout(PATIENCE * 3, output)
+            .await
+            .expect("the browser ends")
+            .unwrap(),
+    );
+}
+
+#[tokio::test]
+async fn an_operator_handles_a_message_a_day_and_an_incident_in_the_browser() {
+    let scenario = Scenario::inbox().await;
+    scenario.live_days(1).await;
+    assert_eq!(scenario.deliver(2).await, Ok(1));
+    let service = scenario.serve().await;
+
+    let key = message_id(1).to_string();
+    run_browser("page.mjs", &[&service.url, &scenario.app.url, &key]).await;
+    assert_eq!(scenario.deliver(1).await, Ok(1), "it was forgotten");
+}
+
+#[tokio::test]
+async fn a_browser_logs_in_with_a_token_as_its_password() {
+    let read_token = "a-token-that-reads";
+    let admin_token = "a-token-that-changes";
+    let scenario = Scenario::inbox().await;
+    let service = scenario
+        .inboxd(&["serve"])
+        .env("INBOXD_READ_TOKEN", read_token)
+        .env("INBOXD_ADMIN_TOKEN", admin_token)
+        .start();
+    eventually("the service answers", async || {
+        service.request("GET", "/healthz").send().await.ok()
+    })
+    .await;
+
+    run_browser("login.mjs", &[&service.url, read_token, admin_token]).await;
+}
+
+/// `DATABASES=100` runs it at full size.
+#[tokio::test]
+async fn a_stopped_server_a_silent_one_and_a_dropped_database_delay_no_other() {
+    let count = std::env::var("DATABASES").map_or(7, |count| count.parse().unwrap());
+    let shards = Shards::new(count).await;
+    let service = shards.inboxd(&["serve", "--init"], "").start();
+    let mut failing = BTreeSet::new();
+    for day in 0..=20 {
+        if day == 3 {
+            shards.servers[1].stop();
+            shards.proxy.mute();
+            let drop = format!("drop database {} (force)", shards.databases[3].name());
+            Database::on_port(shards.servers[0].port, "postgres")
+                .execute(&drop)
+                .await;
+            failing.extend((0..count).filter(|n| n % 3 > 0 || *n == 3).map(name));
+        }
+        shards.set_day(day);
+        shards.wait_for(&service, &failing).await;
+        for (number, database) in shards.databases.iter().enumerate() {
+            if !failing.contains(&name(number)) {
+                let both = format!("{}; {}", insert(day.max(1) as u32 - 1), insert(day as u32));
+                assert_eq!(
+                    attempt(database, &both).await,
+                    Ok(1),
+                    "{number} on day {day}"
+                );
+            }
+        }
+    }
+    let days = "select count(*) from pg_inherits where inhparent = 'inbox'::regclass";
+    assert!(
+        shards.databases[6].value::<i64>(days).await <= 18,
+        "expired days are dropped"
+    );
+
+    let health = service.send("GET", "/healthz").await;
+    assert_eq!(health.status(), 503);
+    let titles = health.json::<Value>().await.unwrap()["problems"].take();
+    let titles = titles.as_array().unwrap().iter().flat_map(Value::as_str);
+    let named = titles.map(|title| title.split(':').next().unwrap().to_owned());
+    assert_eq!(BTreeSet::from_iter(named), failing);
+    assert_eq!(
+        service
+            .send("GET", "/databases/shard_000/healthz")
+            .await
+            .status(),
+        200
+    );
+    let metrics = service.send("GET", "/metrics").await.text().await.unwrap();
+    for series in [
+        r#"inboxd_database_up{database="shard_001"} 0"#,
+        r#"inboxd_inbox_status{database="shard_000",inbox="public.inbox",status="healthy"} 1"#,
+    ] {
+        assert!(metrics.contains(series), "{series} in {metrics}");
+    }
+    assert!(service.log().contains(r#"database{name="shard_001"}"#));
+    run_browser("databases.mjs", &[&service.url, &count.to_string()]).await;
+
+    shards.servers[1].resume();
+    shards.proxy.restore();
+    shards.wait_for(&service, &[name(3)].into()).await;
+}
