@@ -184,7 +184,10 @@ fn failed_insert_problem(inbox: &Inbox, error: &Error, inboxd: &Command) -> Prob
         return Problem::failing(ProblemKind::Insert, "the disk is full")
             .detail("Every insert that needs more space fails. A test has failed:")
             .caused_by(error)
-            .remedy("Free space on the disk that holds the inbox, or enlarge that disk.");
+            .remedy(
+                "Free space on the disk that holds the inbox, or enlarge that disk. To drop old \
+                 partitions at once, see \"When the disk is full\" in docs/operations.md.",
+            );
     }
     let kind = if inbox.parent.is_distributed() {
         ProblemKind::Insert

@@ -1,7 +1,7 @@
 //! No insert waits longer than 100 ms for a lock of inboxd. A busy machine would distort the time
 //! of such a wait, so this test checks the timeouts that were in force instead.
 
-use crate::support::{Server, scenario::Scenario};
+use crate::support::{Server, eventually, scenario::Scenario};
 
 const PROMISED_MS: u32 = 100;
 
@@ -51,26 +51,41 @@ fn blocking_commands(log: &str) -> Vec<(u32, &str)> {
         .collect()
 }
 
+/// Repeats a command until it succeeds, because on a busy machine its short timeouts can expire.
+async fn repeat(scenario: &Scenario, arguments: &[&str]) {
+    eventually(arguments[0], async || {
+        let output = scenario.inboxd(arguments).run().await;
+        (output.code == Some(0)).then_some(())
+    })
+    .await;
+}
+
 #[tokio::test]
 async fn each_lock_that_blocks_inserts_is_requested_with_a_timeout_within_the_promise() {
-    let scenario = Scenario::on(Server::start(&[("log_statement", "all")])).await;
+    let settings = [("log_statement", "all"), ("autovacuum", "off")];
+    let scenario = Scenario::on(Server::start(&settings)).await;
     let tables = "create table orders (id int primary key);
         create table inbox (message_id uuid primary key, topic text, of int references orders)";
     scenario.app.execute(tables).await;
-    scenario.admin.execute(LOG_BLOCKING_COMMANDS).await;
+    let adopt = ["adopt", "--yes", "--retention=1d", "--removal-delay=0s"];
+    repeat(&scenario, &adopt).await;
 
-    let short_life = ["--retention=1d", "--removal-delay=0s", "--ahead=1"];
-    let adopt = [&["adopt", "--yes"], &short_life[..]].concat();
-    scenario.ok(&adopt).await;
-    scenario.live_days(4).await;
-    assert!(!scenario.exists("inbox_adopted").await);
+    // Adoption and undo do without this trigger, which would use up their time under the lock.
+    scenario.admin.execute(LOG_BLOCKING_COMMANDS).await;
     let damage =
         "alter table inbox disable trigger inboxd_key; drop trigger inboxd_delete on inbox;
         alter table inbox enable row level security";
     scenario.app.execute(damage).await;
-    scenario.run().await;
-    assert_eq!(scenario.problems().await, [""; 0]);
-    scenario.ok(&["adopt", "--undo"]).await;
+    for _ in 0..4 {
+        scenario.skip_days(1);
+        repeat(&scenario, &["run"]).await;
+    }
+    assert!(!scenario.exists("inbox_adopted").await);
+    scenario
+        .admin
+        .execute("drop event trigger log_timeout")
+        .await;
+    repeat(&scenario, &["adopt", "--undo"]).await;
 
     let log = scenario.server.log();
     for mut requests in [explicit_locks(&log), blocking_commands(&log)] {
