@@ -56,7 +56,9 @@
 //! inboxd = { path = "../inboxd", default-features = false, features = ["rabbitmq"] }
 //! serde = { version = "1", features = ["derive"] }
 //! serde_json = "1"
-//! sqlx = { version = "0.9", features = ["postgres", "runtime-tokio", "tls-rustls"] }
+//! sqlx = { version = "0.9", features = [
+//!   "postgres", "runtime-tokio", "tls-rustls-ring-native-roots",
+//! ] }
 //! tokio = { version = "1", features = ["full"] }
 //! tracing-subscriber = "0.3"
 //! ```
