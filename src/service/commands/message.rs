@@ -7,7 +7,7 @@ use crate::service::{
     format,
     inbox::{Inbox, QualifiedName},
     postgres::{
-        Session,
+        Event, EventKind, Session,
         messages::{self, Deletion, Message},
     },
     run::Context,
@@ -34,8 +34,9 @@ pub(crate) async fn forget(context: &Context, key: &[String]) -> Result<Qualifie
     };
 
     let name = inbox.name();
-    let event = context.event_sql(Some(name), format!("forget {name} {}", format::tuple(key)));
-    match messages::delete(&mut session, inbox, key, event).await? {
+    let description = format!("forget {name} {}", format::tuple(key));
+    let event = Event::new(EventKind::Command, Some(name), description).by(&context.audit);
+    match messages::delete(&mut session, inbox, key, event.insert_sql()).await? {
         Deletion::Deleted => Ok(name.clone()),
         Deletion::NotFound => Err(unknown_message_error()),
         Deletion::InProgress => Err(Error::new(
