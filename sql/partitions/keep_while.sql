@@ -6,7 +6,7 @@ declare
   condition constant text := {condition};
   matches boolean;
 begin
-  execute format(e'select exists (select from %s where (%s\n))', day, condition) into matches;
+  execute format(e'select exists (select 1 from %s where (%s\n))', day, condition) into matches;
   if matches then
     raise '% has unfinished work: a row matches keep_while (%)', day, condition
       using errcode = 'IX004';

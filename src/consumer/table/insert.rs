@@ -148,7 +148,7 @@ impl Insert<'_> {
 
     fn find_key_sql(&self) -> String {
         format!(
-            "select from {} where ({}) = ({}) limit 1",
+            "select 1 from {} where ({}) = ({}) limit 1",
             self.target.name.quoted(),
             column_list_sql(self.key_columns()),
             parameter_list_sql(self.key_columns()),

@@ -17,7 +17,7 @@ pub(super) async fn check_retention(
     table: &Parent,
 ) -> Result<Option<Finding>> {
     let query = sql!(
-        "select to_json(exists (select from {table}))",
+        "select to_json(exists (select 1 from {table}))",
         table = table.name
     );
     // A table that a `delete` has emptied is read to its end.

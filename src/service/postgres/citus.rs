@@ -8,6 +8,7 @@
 //! 5. Citus forwards a whole multi-statement query with an `alter table` to the workers, and fails.
 //! 6. Citus can distribute each new schema. inboxd's own schemas must stay local.
 //! 7. With a foreign key to a reference table, Citus must change the shards one after the other.
+//! 8. Citus cannot run a subquery without columns, so a query on an inbox says `select 1 from`.
 
 use std::time::Duration;
 

@@ -4,7 +4,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 use utoipa::ToSchema;
 
-use super::{Role, Session, Sql, key_sql, script::STATEMENT_TIMEOUT, sql};
+use super::{Role, Session, Sql, ddl::partitions, key_sql, script::STATEMENT_TIMEOUT, sql};
 use crate::service::{
     error::Result,
     inbox::{Inbox, QualifiedName},
@@ -52,7 +52,7 @@ pub(crate) async fn find(
     let values = key_sql::literals(&inbox.key, key_texts);
 
     let query = sql!(
-        "select {name} as inbox, stored.tableoid::regclass as partition, (
+        "select {name} as inbox, {partition} as partition, (
            select coalesce(json_object_agg(field.key, field.value), '{}')
            from json_each(to_json(stored.*)) as field
            where field.key in ({shown}) and octet_length(field.value::text) <= {MAX_VALUE_BYTES}
@@ -60,12 +60,30 @@ pub(crate) async fn find(
          from {inbox} as stored where {matches} limit 1",
         name = inbox.name().quoted(),
         inbox = inbox.name(),
+        partition = partition_name_sql(inbox),
         shown,
         matches = key_sql::matches(&inbox.key, &values),
         MAX_VALUE_BYTES,
     );
     let role = Role::owner_or_login(&inbox.parent.owner);
     session.fetch_one(&role, query).await
+}
+
+/// Returns the expression for the name of the partition that contains the row `stored`.
+fn partition_name_sql(inbox: &Inbox) -> Sql {
+    let mut names = Vec::new();
+    // In a distributed inbox, `tableoid` names a shard. The bounds find its partition.
+    if inbox.parent.is_distributed() {
+        names.extend(inbox.attached().map(|day| {
+            sql!(
+                "case when {within} then {name} end",
+                within = partitions::within_sql(day.range, inbox),
+                name = day.name.quoted()
+            )
+        }));
+    }
+    names.push(sql!("stored.tableoid::regclass::text"));
+    sql!("coalesce({names})", names = Sql::join(names, ", "))
 }
 
 /// Deletes a message while holding the guard's lock on its key, and records `event` if it existed.
@@ -93,7 +111,7 @@ pub(crate) async fn delete(
          ), event as ({event} where exists (table deleted))
          select to_json(case
            when not is_ours then 'in_progress'
-           when exists (select from deleted) then 'deleted'
+           when exists (table deleted) then 'deleted'
            else 'not_found'
          end) from lock",
         inbox = inbox.name(),

@@ -18,7 +18,7 @@ pub(crate) fn validate_sql(table: &QualifiedName, condition: &str) -> Sql {
     // The alias rejects a condition that uses the inbox's name, which would fail on a partition.
     // The line break ends a `--` comment at the end of the condition.
     let query = format!(
-        "select from {} as day where ({condition}\n) limit 0",
+        "select 1 from {} as day where ({condition}\n) limit 0",
         table.quoted()
     );
     sql!(

@@ -39,10 +39,11 @@ pub(crate) async fn drop_day(session: &mut Session, inbox: &Inbox, day: &Target)
 pub(crate) async fn keep_day(session: &mut Session, inbox: &Inbox, day: &Target) -> Result<()> {
     let table = &day.partition;
     let mut statements = lock_limits::lock_if_unused_sql(table);
-    statements.extend([
-        triggers::drop_from_day_sql(table),
-        comments::unmark_sql(table),
-    ]);
+    // A distributed table has no triggers, and Citus refuses even `drop trigger if exists` on it.
+    if !inbox.parent.is_distributed() {
+        statements.push(triggers::drop_from_day_sql(table));
+    }
+    statements.push(comments::unmark_sql(table));
     check_and_remove(session, inbox, day, statements).await
 }
 
