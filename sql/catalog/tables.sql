@@ -336,6 +336,12 @@ facts as (
       where refclassid = 'pg_class'::regclass and refobjid = parent.oid
         and classid = 'pg_constraint'::regclass
     ) as related_tables,
+    array(
+      select json_build_object('table', conrelid::regclass, 'name', conname)
+      from pg_constraint
+      where conrelid = parent.oid and contype = 'f' and conparentid = 0
+      order by conname
+    ) as foreign_keys,
     array(select facts from triggers where oid = parent.oid) as triggers,
     array(select rulename from rules where oid = parent.oid) as rules,
     array(

@@ -452,6 +452,10 @@ impl Adoption {
 
     /// The findings that stand in the way of replacing the table, whatever its key is.
     fn check_table(&self, table: &Parent, source: &Source) -> Vec<Finding> {
+        // The other findings would be about Citus's own triggers, or about those of a former inbox.
+        if let Some(refusal) = refusals::check_citus(table) {
+            return vec![refusal];
+        }
         let partition_by = self.settings.partition_by.unwrap_or_default();
         let mut found = refusals::check_table(table, source);
         found.extend(refusals::check_future_defects(table, partition_by));

@@ -36,13 +36,6 @@ pub(super) fn check_table(table: &Parent, source: &Source) -> Vec<Finding> {
             "Name a table that is not a view, a partition or part of an inheritance",
         ));
     }
-    if table.is_distributed() {
-        found.push(Finding::refusal(
-            "Citus distributes it, and allows no guard on such a table",
-            "Create a new table that is partitioned by UUIDv7 ids, distribute it, and adopt that: \
-             see docs/scaling.md",
-        ));
-    }
 
     found.extend(check_owner(table));
     found.extend(check_create_privilege(table));
@@ -64,6 +57,30 @@ pub(super) fn check_table(table: &Parent, source: &Source) -> Vec<Finding> {
         found.extend(check_may_alter_publication(table, membership));
     }
     found
+}
+
+/// Refuses a table whose rows Citus keeps in shards. Citus also does that with a local table that
+/// has a foreign key to a reference table.
+pub(super) fn check_citus(table: &Parent) -> Option<Finding> {
+    const NEW_TABLE: &str = "a new table that is partitioned by UUIDv7 ids, distribute it, and \
+                             adopt that: see docs/scaling.md";
+    if !table.is_distributed() {
+        return None;
+    }
+    if table.foreign_keys.is_empty() {
+        return Some(Finding::refusal(
+            "Citus distributes it, and allows no guard on such a table",
+            format!("Create {NEW_TABLE}"),
+        ));
+    }
+    Some(Finding::refusal(
+        "Citus manages it, and the guard trigger does not work on such a table",
+        format!(
+            "If it is a local table, drop its foreign key {}. If it is distributed, create \
+             {NEW_TABLE}",
+            list_names(&table.foreign_keys)
+        ),
+    ))
 }
 
 /// Refuses the deferrable constraints and the exclusion constraints.

@@ -45,6 +45,7 @@ fn severity_and_kind(defect: &Defect) -> (Status, Kind) {
         | Defect::OtherPartitionKey(_)
         | Defect::UnknownKey
         | Defect::NewerVersion
+        | Defect::TakenOverByCitus(_)
         | Defect::RenamedDayColumn(_) => (Failing, Kind::UnusableTable),
         Defect::UnreadablePolicy => (Warning, Kind::Unreadable),
         Defect::Guard(_) => (Failing, Kind::Guard),
@@ -80,6 +81,9 @@ fn consequence(defect: &Defect) -> String {
         | Defect::OtherPartitionKey(_)
         | Defect::UnknownKey
         | Defect::NewerVersion => "inboxd does not maintain this table.",
+        Defect::TakenOverByCitus(_) => {
+            "The insert of a duplicate can fail, and inboxd does not maintain this table."
+        }
         Defect::UnreadablePolicy => {
             "The policy is damaged, or is from another version of inboxd. Until it is readable, \
              settings have no effect, and no day is removed."
@@ -150,6 +154,7 @@ fn advice(defect: &Defect, inbox: &QualifiedName, inboxd: &Command) -> Option<St
         Defect::UnknownKey => {
             "Restore the columns and the trigger inboxd_key from a backup.".into()
         }
+        Defect::TakenOverByCitus(foreign_keys) => advice_on_citus(foreign_keys, inbox, inboxd),
         Defect::NewerVersion => USE_NEWEST.into(),
         Defect::UnreadablePolicy => format!(
             "{USE_NEWEST} If that does not help, correct inboxd's line in the comment of the \
@@ -193,6 +198,27 @@ fn advice(defect: &Defect, inbox: &QualifiedName, inboxd: &Command) -> Option<St
         | Defect::ClosedDatabase(_) => return None,
     };
     Some(advice)
+}
+
+/// Returns the way back from a table that Citus manages. Citus copies the rows into a new table,
+/// which lacks inboxd's comments, and so must be adopted.
+fn advice_on_citus(
+    foreign_keys: &[TableObject],
+    inbox: &QualifiedName,
+    inboxd: &Command,
+) -> String {
+    let names: Vec<&Identifier> = foreign_keys.iter().map(|key| &key.name).collect();
+    let first_step = if names.is_empty() {
+        "Make it an ordinary table again with Citus's function undistribute_table".into()
+    } else {
+        format!(
+            "An inbox with the guard trigger cannot have a foreign key to a table that Citus \
+             manages, such as a reference table. Drop the foreign key {}",
+            format::list(&names)
+        )
+    };
+    let adopt = inboxd.with("adopt").with_inbox(inbox);
+    format!("{first_step}. Then run {adopt} with the settings of its policy.")
 }
 
 /// Returns advice for the consumer roles whose access cannot be restored by a `grant`, if any.

@@ -20,6 +20,9 @@ pub(crate) enum Defect {
     RenamedDayColumn(Identifier),
     #[error("the columns of the key are unknown or gone")]
     UnknownKey,
+    /// Has the table's foreign keys, one of which is the usual cause.
+    #[error("Citus has taken over the table, and the guard trigger does not work there")]
+    TakenOverByCitus(Vec<TableObject>),
 
     // The next maintenance run repairs the following defects.
     #[error(transparent)]
@@ -89,6 +92,7 @@ impl Defect {
             | Self::OtherPartitionKey(_)
             | Self::RenamedDayColumn(_)
             | Self::UnknownKey
+            | Self::TakenOverByCitus(_)
             | Self::MissingChangeTrigger(_)
             | Self::MissingCtidCheck
             | Self::UnprotectedDays(_)

@@ -20,6 +20,10 @@ pub(crate) fn check_layout(table: &Parent, wanted: Option<PartitionBy>) -> Resul
         return Err(Defect::NewerVersion);
     }
 
+    if table.is_guarded() && table.is_distributed() {
+        return Err(Defect::TakenOverByCitus(table.foreign_keys.clone()));
+    }
+
     let Some(found) = table.partition_by() else {
         // Only a table that was partitioned by `inbox_day` has a guard.
         if let Some(column) = &table.range_column
@@ -420,6 +424,7 @@ mod tests {
             { facts.table.range_column = Some(id("consumer")); facts.table.objects = None }
                 => Some(OtherPartitionKey(PartitionBy::InboxDay));
             facts.column("message_id").name = id("gone") => Some(UnknownKey);
+            facts.table.citus = Citus::Distributed => Some(TakenOverByCitus(Vec::new()));
         }
     }
 

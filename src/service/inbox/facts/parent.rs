@@ -4,7 +4,10 @@ use std::collections::BTreeSet;
 
 use serde::Deserialize;
 
-use super::{Descendant, Grant, Index, Publication, Relation, ReplicaIdentity, RoleFacts, Trigger};
+use super::{
+    Descendant, Grant, Index, Publication, Relation, ReplicaIdentity, RoleFacts, TableObject,
+    Trigger,
+};
 use crate::service::inbox::{
     Day, GuardState, Identifier, ObjectNames, PartitionBy, QualifiedName, Range, StoredPolicy,
     marker,
@@ -56,6 +59,8 @@ pub(crate) struct Parent {
     pub(crate) citus: Citus,
     /// The tables that this table references, or is referenced by, through foreign keys.
     pub(crate) related_tables: Vec<QualifiedName>,
+    /// The foreign keys by which this table references others.
+    pub(crate) foreign_keys: Vec<TableObject>,
     pub(crate) triggers: Vec<Trigger>,
     /// The table's rewrite rules (`create rule`) on insert or update.
     pub(crate) rules: Vec<Identifier>,
@@ -319,7 +324,8 @@ pub(crate) enum Citus {
     #[default]
     Absent,
     Installed,
-    /// The table is distributed: its rows are stored on Citus worker nodes.
+    /// Citus keeps the table's rows in shards: it is distributed, or a foreign key connects it to a
+    /// reference table.
     Distributed,
 }
 
