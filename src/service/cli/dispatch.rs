@@ -168,6 +168,7 @@ fn database_contexts(config: &Config, stop: &CancellationToken) -> Result<Vec<Co
     for target in &config.targets {
         let mut context = Context::new(target.database.clone(), target.scope.clone(), stop.clone());
         context.max_postponement = config.schedule.max_postponement();
+        context.lock_timeout = config.schedule.lock_timeout;
         contexts.push(context);
     }
     Ok(contexts)

@@ -49,6 +49,8 @@ pub(crate) struct Schedule {
     pub(crate) cron: Cron,
     #[serde(with = "crate::service::duration")]
     max_postponement: Option<Duration>,
+    #[serde(with = "crate::service::duration")]
+    pub(crate) lock_timeout: Option<Duration>,
 }
 
 impl Schedule {

@@ -17,6 +17,8 @@ use crate::service::inbox::{Scope, Settings};
 const OBSERVER_INTERVALS: RangeInclusive<Duration> =
     Duration::from_millis(100)..=Duration::from_secs(60);
 
+const LOCK_TIMEOUTS: RangeInclusive<Duration> = Duration::from_millis(10)..=Duration::from_secs(10);
+
 const LONGEST_POSTPONEMENT: Duration = Duration::from_hours(366 * 24);
 
 pub(crate) struct Config {
@@ -82,6 +84,11 @@ fn errors_of_service_sections(file: &File) -> Vec<String> {
     let mut errors = Vec::new();
     if file.schedule.max_postponement() > LONGEST_POSTPONEMENT {
         errors.push("schedule.max_postponement: use 0s to 366d".into());
+    }
+    if let Some(timeout) = file.schedule.lock_timeout
+        && !LOCK_TIMEOUTS.contains(&timeout)
+    {
+        errors.push("schedule.lock_timeout: use 10ms to 10s".into());
     }
     if !OBSERVER_INTERVALS.contains(&file.observer.interval()) {
         errors.push("observer.interval: use 100ms to 60s".into());

@@ -9,7 +9,7 @@ use crate::service::{
     format::{date, rounded, time},
     inbox::{Day, Inbox, Partition, Stage},
     plan::{Action, Phase, Step, Target, plan},
-    postgres::{RunRecord, StepRecord, remedy_sql, store::runs::Retry},
+    postgres::{RunRecord, StepRecord, ddl::lock_limits, remedy_sql, store::runs::Retry},
     run::{Observation, command::Command, standbys},
 };
 
@@ -20,6 +20,9 @@ const LAST_DAY_GROWS: &str = "Inserts go on: the last day takes all later messag
 const MESSAGES_UNAFFECTED: &str = "Messages are not affected.";
 const NONE_FOR_TODAY: &str = "no partition for today";
 const REMOVE_CAUSE: &str = "Remove the cause. The next run tries again.";
+const ALLOW_LONGER_WAIT: &str = "The next run tries again. If the consumers' transactions overlap \
+    without a pause, set schedule.lock_timeout to more than the longest of them. Inserts can then \
+    wait for that long.";
 
 /// The steps that are due for one inbox, and what became of them in the last run.
 pub(super) struct DueSteps<'a> {
@@ -74,6 +77,9 @@ impl<'a> DueSteps<'a> {
         let step_error = self.errors_of_due_steps(phase).first().copied();
         let run_error = self.last_run.and_then(|run| run.error.as_ref());
         match step_error.or(run_error) {
+            Some(error) if phase == Phase::Provide && self.may_need_longer_wait(error) => {
+                problem.caused_by(error).remedy(ALLOW_LONGER_WAIT)
+            }
             Some(error) => problem.caused_by(error).remedy(self.remedy_for_failure()),
             None => problem.remedy(format!("Run {}.", self.inboxd.with("run"))),
         }
@@ -253,7 +259,9 @@ impl<'a> DueSteps<'a> {
     /// Warns if the last run could not remove expired days. The first error decides the remedy.
     fn blocked_removal_problem(&self) -> Option<Problem> {
         let errors = self.errors_of_due_steps(Phase::Remove);
-        let remedy = match errors.first()?.kind {
+        let first = errors.first()?;
+        let remedy = match first.kind {
+            _ if self.may_need_longer_wait(first) => ALLOW_LONGER_WAIT,
             ErrorKind::Busy => "Removal goes on by itself once that transaction ends.",
             ErrorKind::UnfinishedWork => "Finish that work, or delete its rows.",
             // No other kind of error has a remedy of its own.
@@ -315,6 +323,11 @@ impl<'a> DueSteps<'a> {
             .detail(detail)
             .remedy(format!("Run {repair} to rebuild the filter."));
         Some(problem)
+    }
+
+    /// Whether a change of the partitions has failed because of the short wait for a lock.
+    fn may_need_longer_wait(&self, error: &Error) -> bool {
+        error.kind == ErrorKind::Busy && lock_limits::blocking_locks(&self.inbox.parent) > 0
     }
 
     /// The privileges of the owner and of inboxd's role decide the remedy, not the step's error.

@@ -1,5 +1,7 @@
 //! An inbox at one moment: its table, its policy, its partitions, its guard and its defects.
 
+use std::time::Duration;
+
 use chrono::{DateTime, Utc};
 
 use super::{
@@ -19,6 +21,8 @@ pub(crate) struct Inbox {
     pub(crate) stored: StoredPolicy,
     /// What the configuration of this process keeps, whatever the stored policy says.
     pub(crate) configured: Safeguards,
+    /// The setting `schedule.lock_timeout` of this process. `None` for the default.
+    pub(crate) lock_timeout: Option<Duration>,
     /// The partitions, sorted by range. A default partition is not included.
     pub(crate) partitions: Vec<Partition>,
     /// Detached partitions of any inbox that lost inboxd's comment. Their names are still taken.
@@ -50,6 +54,7 @@ impl Inbox {
             key,
             stored,
             configured: Safeguards::default(),
+            lock_timeout: None,
             partitions: Vec::new(),
             abandoned_days: Vec::new(),
             guard: None,

@@ -234,6 +234,7 @@ fn assemble_inbox(
         partitions: partitions::list(&table, detached, rows),
         abandoned_days,
         configured: Safeguards::default(),
+        lock_timeout: None,
         doubled: Doubled::default(),
         guard: table.guard_state(),
         defects: defects::find(&table, &key, &stored),

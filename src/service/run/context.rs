@@ -25,6 +25,8 @@ pub(crate) struct Context {
     pub(crate) audit: Audit,
     /// The longest time for which removals are postponed because a standby is busy.
     pub(crate) max_postponement: Duration,
+    /// The longest wait for a lock that blocks inserts. `None` for the default.
+    pub(crate) lock_timeout: Option<Duration>,
     /// Cancelled on shutdown. A run then starts no further step.
     pub(crate) stop: CancellationToken,
     memory: Arc<Mutex<Memory>>,
@@ -50,6 +52,7 @@ impl Context {
             scope,
             audit: Audit::default(),
             max_postponement: standbys::DEFAULT_MAX_POSTPONEMENT,
+            lock_timeout: None,
             stop,
             memory: Arc::default(),
         }

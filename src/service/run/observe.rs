@@ -100,6 +100,7 @@ impl Metadata {
         unusable_tables.retain(|table| scope.includes(&table.name));
         for inbox in &mut inboxes {
             inbox.configured = Safeguards::of_settings(&scope.settings_for(inbox.name()));
+            inbox.lock_timeout = context.lock_timeout;
         }
 
         let pause = Store::open(session).await?.pause().await?;

@@ -1,7 +1,8 @@
 //! Takes table locks so that no insert waits longer than 100 ms.
 //!
 //! Inserts queue behind a session that waits for a strong lock, even before it has that lock. So
-//! such a wait is cut off after 80 ms, and the caller tries again.
+//! such a wait is cut off after 80 ms, and the caller tries again. The operator can choose another
+//! limit with `schedule.lock_timeout`.
 
 use std::time::Duration;
 
@@ -16,6 +17,11 @@ use crate::service::{
 
 /// The longest wait for a lock that blocks inserts. It leaves 20 ms of their 100 ms for the work.
 pub(crate) const SHORT_LOCK_TIMEOUT: Duration = Duration::from_millis(80);
+
+/// The longest wait for a lock that blocks inserts, in this process.
+pub(crate) fn short_timeout(inbox: &Inbox) -> Duration {
+    inbox.lock_timeout.unwrap_or(SHORT_LOCK_TIMEOUT)
+}
 
 /// The lock modes that block inserts.
 #[derive(Clone, Copy)]
@@ -35,16 +41,16 @@ impl ToSql for LockMode {
     }
 }
 
-/// Locks a table and its partitions. Inserts wait up to 80 ms, plus the rest of the transaction. A
-/// weaker lock is taken first, which cancels any autovacuum without blocking inserts.
-pub(crate) fn lock_briefly_sql(table: &QualifiedName, mode: LockMode) -> Vec<Sql> {
+/// Locks a table and its partitions. Inserts wait up to [`short_timeout`], plus the rest of the
+/// transaction. A weaker lock first cancels any autovacuum, without blocking inserts.
+pub(crate) fn lock_briefly_sql(inbox: &Inbox, table: &QualifiedName, mode: LockMode) -> Vec<Sql> {
     vec![
         sql!("lock table {table} in share update exclusive mode", table),
         // The lock lasts until the commit ends, so the commit must not wait for a standby.
         sql!("set local synchronous_commit = off"),
         sql!(
-            "set local statement_timeout = {SHORT_LOCK_TIMEOUT}",
-            SHORT_LOCK_TIMEOUT
+            "set local statement_timeout = {timeout}",
+            timeout = short_timeout(inbox)
         ),
         sql!("lock table {table} in {mode} mode", table, mode),
         // The short timeout is only for the wait above, not for the work under the lock.
@@ -56,9 +62,9 @@ pub(crate) fn lock_briefly_sql(table: &QualifiedName, mode: LockMode) -> Vec<Sql
 
 /// Locks a distributed inbox on all nodes before a detach, within one short timeout. The detach
 /// itself would wait for each shard in turn, while inserts queue on the coordinator.
-pub(crate) fn lock_before_detach_sql(table: &Parent) -> Vec<Sql> {
-    if table.is_distributed() {
-        lock_briefly_sql(&table.name, LockMode::AccessExclusive)
+pub(crate) fn lock_before_detach_sql(inbox: &Inbox) -> Vec<Sql> {
+    if inbox.parent.is_distributed() {
+        lock_briefly_sql(inbox, inbox.name(), LockMode::AccessExclusive)
     } else {
         Vec::new()
     }
@@ -100,26 +106,28 @@ pub(crate) async fn execute(session: &mut Session, inbox: &Inbox, mut part: Part
     }
     let limit = scan_limit::of_inbox(session, inbox).await?;
     let script = Script::new(Role::owner(&table.owner), vec![part])
-        .with_timeouts(lock_timeout(table), limit);
+        .with_timeouts(lock_timeout(inbox), limit);
     session.execute(&script).await
 }
 
-/// Returns how long a change of the partitions may wait for each lock.
-///
-/// An attach or detach also locks the tables linked by foreign keys and any default partition. A
-/// plain detach locks the inbox too. Other sessions queue behind each lock until the last one is
-/// granted, so the 80 ms limit is divided among the locks.
-fn lock_timeout(table: &Parent) -> Duration {
-    let mut locks = u32::try_from(table.related_tables.len()).unwrap_or(u32::MAX);
-    if table.default_partition().is_some() || needs_plain_detach(table) {
-        locks += 1;
-    }
-    if locks == 0 {
+/// Returns how long a change of the partitions may wait for each lock. Other sessions queue behind
+/// each lock until the last one is granted, so the short timeout is divided among the locks.
+fn lock_timeout(inbox: &Inbox) -> Duration {
+    match blocking_locks(&inbox.parent) {
         // No lock blocks inserts, so the short limit is not needed.
-        return LOCK_TIMEOUT;
+        0 => LOCK_TIMEOUT.max(short_timeout(inbox)),
+        // A timeout of zero would mean no limit.
+        locks => (short_timeout(inbox) / locks).max(Duration::from_millis(1)),
     }
-    // A timeout of zero would mean no limit.
-    (SHORT_LOCK_TIMEOUT / locks).max(Duration::from_millis(1))
+}
+
+/// The number of locks with which a change of the partitions can block inserts. An attach or detach
+/// locks the tables linked by foreign keys and any default partition. A plain detach locks the
+/// inbox too.
+pub(crate) fn blocking_locks(table: &Parent) -> u32 {
+    let locks_inbox = table.default_partition().is_some() || needs_plain_detach(table);
+    let locks = table.related_tables.len() + usize::from(locks_inbox);
+    u32::try_from(locks).unwrap_or(u32::MAX)
 }
 
 /// Whether a detach must lock the whole inbox instead of running concurrently. Citus refuses a

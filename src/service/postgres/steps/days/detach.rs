@@ -9,10 +9,7 @@ use crate::service::{
     postgres::{
         History, Part, Properties, Session, Sql, WaitsFor,
         advisory_locks::PAUSE_LOCK,
-        ddl::{
-            keep_while,
-            lock_limits::{self, SHORT_LOCK_TIMEOUT},
-        },
+        ddl::{keep_while, lock_limits},
         sql, sql_file,
         store::partitions,
     },
@@ -57,7 +54,7 @@ pub(crate) async fn apply(session: &mut Session, inbox: &Inbox, day: &Target) ->
 
     let detach = detach_sql(inbox, day);
     let part = if lock_limits::needs_plain_detach(parent) {
-        let mut statements = lock_limits::lock_before_detach_sql(parent);
+        let mut statements = lock_limits::lock_before_detach_sql(inbox);
         statements.push(detach);
         Part::Transaction(statements)
     } else {
@@ -90,7 +87,7 @@ fn limit_finalize_wait_sql(inbox: &Inbox, day: &Target) -> Sql {
          where inhrelid = {partition}::regclass and datname = current_database()
            and pid <> pg_backend_pid() and backend_xmin is not null
            and (age(backend_xmin) >= age(pg_inherits.xmin) or {is_searched})",
-        timeout = SHORT_LOCK_TIMEOUT,
+        timeout = lock_limits::short_timeout(inbox),
         partition = day.partition.quoted(),
         is_searched,
     )

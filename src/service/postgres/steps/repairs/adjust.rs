@@ -29,6 +29,7 @@ pub(crate) async fn apply(
 ) -> Result<()> {
     let mut statements = vec![lock_limits::yield_to_dump_sql(table, inbox.name())];
     statements.extend(lock_limits::lock_briefly_sql(
+        inbox,
         table,
         LockMode::AccessExclusive,
     ));

@@ -60,11 +60,13 @@ pub(crate) fn repair_guard_sql(inbox: &Inbox, today: Day) -> Script {
     if !blocking_readers.is_empty() {
         statements.push(lock_limits::yield_to_dump_sql(table, table));
         statements.extend(lock_limits::lock_briefly_sql(
+            inbox,
             table,
             LockMode::AccessExclusive,
         ));
     } else if !blocking_writers.is_empty() {
         statements.extend(lock_limits::lock_briefly_sql(
+            inbox,
             table,
             LockMode::ShareRowExclusive,
         ));

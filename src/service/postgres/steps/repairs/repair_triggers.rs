@@ -28,7 +28,7 @@ pub(crate) async fn restore_change_triggers(session: &mut Session, inbox: &Inbox
 
     // Each day gets its own transaction, so that inserts wait for only one lock at a time.
     for day in inbox.days_without_change_trigger().unwrap_or_default() {
-        let mut statements = lock_limits::lock_briefly_sql(day, LockMode::ShareRowExclusive);
+        let mut statements = lock_limits::lock_briefly_sql(inbox, day, LockMode::ShareRowExclusive);
         statements.extend(triggers::create_on_day_sql(inbox, day));
         lock_limits::execute(session, inbox, Part::Transaction(statements)).await?;
     }
@@ -38,7 +38,8 @@ pub(crate) async fn restore_change_triggers(session: &mut Session, inbox: &Inbox
 pub(crate) async fn restore_ctid_check(session: &mut Session, inbox: &Inbox) -> Result<()> {
     schemas::restore_if_dropped(session, inbox).await?;
 
-    let mut statements = lock_limits::lock_briefly_sql(inbox.name(), LockMode::ShareRowExclusive);
+    let mut statements =
+        lock_limits::lock_briefly_sql(inbox, inbox.name(), LockMode::ShareRowExclusive);
     statements.extend(triggers::create_ctid_check_sql(inbox));
     lock_limits::execute(session, inbox, Part::Transaction(statements)).await
 }

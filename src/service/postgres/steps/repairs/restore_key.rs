@@ -84,6 +84,7 @@ async fn add_primary_key(
 ) -> Result<()> {
     let mut statements = vec![lock_limits::yield_to_dump_sql(day, inbox.name())];
     statements.extend(lock_limits::lock_briefly_sql(
+        inbox,
         day,
         LockMode::AccessExclusive,
     ));
