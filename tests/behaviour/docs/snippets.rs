@@ -30,7 +30,7 @@ const NOT_RUN: [(&str, &str); 4] = [
     ("tests/all", "runs this test"),
     (
         "select create_distributed_table('tenant_inbox', 'tenant_id');",
-        "needs Citus",
+        "needs Citus, and is run by tests/citus",
     ),
     (
         "delete from partman.part_config where parent_table = 'public.inbox';",

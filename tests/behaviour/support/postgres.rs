@@ -73,6 +73,25 @@ impl Server {
         server
     }
 
+    /// Starts a server of another installation, with these settings in addition to the usual ones.
+    pub(crate) fn start_from(programs: PathBuf, settings: &[(&str, &str)]) -> Self {
+        let server = Self::create(programs, "initdb", &Vec::from_iter(INITDB.split(' ')));
+        for (name, value) in USUAL_SETTINGS.iter().chain(settings) {
+            server.configure(name, value);
+        }
+        server.resume();
+        server
+    }
+
+    /// Starts an independent copy of this stopped server.
+    pub(crate) fn copy(&self) -> Self {
+        let data = self.folder.join("data");
+        let arguments = ["-a", data.to_str().unwrap(), "data"];
+        let copy = Self::create(self.programs.clone(), "/bin/cp", &arguments);
+        copy.resume();
+        copy
+    }
+
     /// Starts a copy of this server that follows it by streaming replication.
     pub(crate) fn standby(&self) -> Self {
         let standby = Self::create(
