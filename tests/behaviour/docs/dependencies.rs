@@ -36,7 +36,7 @@ fn needs(code: &str, package: &str) -> bool {
 
 #[test]
 fn the_docs_list_each_crate_that_an_example_uses_in_the_version_that_is_tested() {
-    let listed = first_toml_block(&read("docs/consumers.md"));
+    let listed = first_toml_block(&read("docs/library.md"));
     let manifest: Table = read("Cargo.toml").parse().unwrap();
     let available = ["dependencies", "dev-dependencies"]
         .iter()
