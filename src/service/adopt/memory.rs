@@ -1,5 +1,5 @@
 //! The rule for how much of `shared_buffers` an inbox needs: today's index and the filter. With
-//! less, inserts begin to read pages. docs/performance.md checks the rule against the benchmark.
+//! less, inserts begin to read pages. docs/benchmarks.md checks the rule against the benchmark.
 
 /// The width of a UUID, which is assumed for a column without statistics.
 pub(super) const UUID_BYTES: i64 = 16;
