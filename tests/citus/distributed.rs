@@ -35,8 +35,9 @@ async fn keep_while_delays_a_removal_and_on_expiry_keep_leaves_the_table() {
     let cluster = Cluster::with_inbox().await;
     let id = cluster.new_id();
     assert_eq!(cluster.deliver_to_all(id).await, Ok(TENANTS));
+    // An equality would select one shard, and Citus sends any query to a single shard unchanged.
     cluster
-        .ok(&["policy", "--keep-while=tenant_id = 3", "--on-expiry=keep"])
+        .ok(&["policy", "--keep-while=tenant_id > 10", "--on-expiry=keep"])
         .await;
     cluster.make_first_partition_due().await;
 
@@ -44,7 +45,7 @@ async fn keep_while_delays_a_removal_and_on_expiry_keep_leaves_the_table() {
     assert!(run.stdout.contains("has unfinished work"), "{run:?}");
     assert_eq!(cluster.deliver_to_all(id).await, Ok(0));
 
-    let finish = "delete from tenant_inbox where tenant_id = 3";
+    let finish = "delete from tenant_inbox where tenant_id > 10";
     cluster.app.execute(finish).await;
     assert_eq!(cluster.run().await.done("keep"), [FIRST_PARTITION]);
     assert!(!cluster.is_attached(FIRST_PARTITION).await);
