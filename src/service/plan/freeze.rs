@@ -81,7 +81,13 @@ mod tests {
             facts.day(23).comment = None => "freeze 21";
             facts.change_guard(|state| state.filter = None)
                 => "build the filter, remove the old filter days.inbox_filter_1, freeze 23";
-            facts.table.citus = Citus::Distributed => "";
+        }
+        cases! {
+            given facts = Facts::by_message_id().with(|facts| use_per_day(facts, 50));
+            check facts.plan().contains("freeze");
+
+            unchanged() => true;
+            facts.table.citus = Citus::Distributed => false;
         }
     }
 }
