@@ -139,7 +139,8 @@ async fn inject(world: &mut World, fault: Fault, past: Option<&String>) -> Optio
         Fault::DroppedTomorrow => {
             world.allowed.lock().unwrap().push("23514");
             let tomorrow = world.partition_name(1);
-            if partitions.contains_key(&tomorrow) {
+            // The hold would be dropped together with its partition.
+            if partitions.contains_key(&tomorrow) && world.held.as_ref() != Some(&tomorrow) {
                 let drop = format!("drop table {tomorrow}");
                 world.remove_by_hand(&tomorrow, &drop).await;
             }

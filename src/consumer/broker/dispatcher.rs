@@ -130,11 +130,7 @@ impl<'a, R: Receipt> Dispatcher<'a, R> {
             return None;
         }
         let batch = self.queue.take(self.batch_wait(), self.retries_from())?;
-        let attempt = Attempt {
-            started_at: Instant::now(),
-            is_first: batch.iter().all(Held::is_untried),
-            is_prefetch_full: self.is_prefetch_full(),
-        };
+        let attempt = self.queue.begin_attempt(&batch, self.is_prefetch_full());
         self.running += 1;
         Some((batch, attempt))
     }

@@ -71,12 +71,13 @@
 //!
 //! 1. A message becomes *suspect* if it fails and the handler then commits another message,
 //!    unless that commit ends a pause that looks like an outage.
-//! 2. The consumer pauses when 10 different messages that are not suspect have failed in a row, and
-//!    resumes as soon as a handler commits.
+//! 2. The consumer pauses when 10 different messages have failed in a row, and resumes as soon as a
+//!    handler commits. Suspect messages count only if a retry has succeeded since the last pause
+//!    began.
 //! 3. During a pause, each new message is still tried once, but retries run in rounds of about 10,
 //!    and no failure uses up an attempt.
-//! 4. If waiting messages fill the prefetch during a pause, each round dead-letters one suspect
-//!    message to make room for a new one, even if it has attempts left.
+//! 4. Each round dead-letters one suspect message that blocks others, even if it has attempts left.
+//!    It blocks them if the prefetch is full, or if they have the same ordering key.
 //! 5. Outside a pause, at most 10 messages are dead-lettered while no handler commits, and then one
 //!    for each [longest backoff](Consumer::with_backoff).
 //!

@@ -19,11 +19,12 @@ use crate::consumer::{
 /// 1. A message becomes *suspect* if an attempt that began after its failure commits, unless that
 ///    commit ends what looks like an outage: a pause that a retry ends, or a pause in which later
 ///    messages have kept failing beyond the first round.
-/// 2. The consumer pauses when ten different messages that are not suspect have failed in a row,
-///    and any commit ends the pause.
+/// 2. The consumer pauses when ten different messages have failed in a row, and any commit ends the
+///    pause. Suspects count only if a retry has committed since the last pause began.
 /// 3. During a pause, new messages are still tried at once, but retries run in rounds of ten, and
 ///    no failure uses up an attempt.
-/// 4. If the prefetch is full during a pause, each round dead-letters one suspect to make room.
+/// 4. Each round dead-letters one suspect that blocks other messages, because the prefetch is full
+///    or because they have its ordering key.
 /// 5. Outside a pause, at most ten messages are dead-lettered without a commit, and then one for
 ///    each longest backoff.
 pub(super) struct Pause {
@@ -36,12 +37,15 @@ pub(super) struct Pause {
     /// The messages that a commit would make suspect, by their number, and when each failed.
     candidates: BTreeMap<u64, Instant>,
     suspects: HashSet<u64>,
+    /// Whether a retry has committed since the last pause began. Failures are intermittent then, as
+    /// with a service that flaps, and so the suspects may well be good messages.
+    has_retry_committed: bool,
     /// The times of the latest dead letters that no commit has followed, oldest first.
     dead_letters: VecDeque<Instant>,
 }
 
 enum State {
-    /// Holds the messages that have failed since the last commit, without the suspects.
+    /// Holds the messages that have failed since the last commit, and that count by rule 2.
     Running(HashSet<Identity>),
     Paused(Round),
 }
@@ -67,7 +71,8 @@ pub(super) struct Attempt {
     pub(super) started_at: Instant,
     /// Whether none of its messages has failed before.
     pub(super) is_first: bool,
-    pub(super) is_prefetch_full: bool,
+    /// Whether the prefetch is full, or later messages with the same ordering key are waiting.
+    pub(super) blocks_others: bool,
 }
 
 /// A message whose attempt has failed.
@@ -94,6 +99,7 @@ impl Pause {
             ended_at: None,
             candidates: BTreeMap::new(),
             suspects: HashSet::new(),
+            has_retry_committed: false,
             dead_letters: VecDeque::new(),
         }
     }
@@ -127,10 +133,11 @@ impl Pause {
 
         let mut effect = Effect::None;
         match &mut self.state {
-            State::Running(_) if is_suspect => {}
+            State::Running(_) if is_suspect && !self.has_retry_committed => {}
             State::Running(in_a_row) => {
                 in_a_row.insert(failed.identity);
                 if in_a_row.len() >= threshold {
+                    self.has_retry_committed = false;
                     self.schedule_round(1, now);
                 }
             }
@@ -139,7 +146,7 @@ impl Pause {
             State::Paused(round) => {
                 if !is_suspect {
                     round.failures += 1;
-                } else if attempt.is_prefetch_full {
+                } else if attempt.blocks_others {
                     effect = Effect::DeadLetterToMakeRoom;
                 }
                 if round.failures >= threshold || effect == Effect::DeadLetterToMakeRoom {
@@ -158,6 +165,7 @@ impl Pause {
     pub(super) fn record_commit(&mut self, attempt: Attempt, now: Instant) {
         let was_paused = self.is_paused();
         self.state = State::Running(HashSet::new());
+        self.has_retry_committed |= !attempt.is_first;
         if was_paused {
             self.ended_at = Some(now);
         }
@@ -254,7 +262,7 @@ mod tests {
             Attempt {
                 started_at,
                 is_first: self.tried.insert(number),
-                is_prefetch_full: self.is_prefetch_full,
+                blocks_others: self.is_prefetch_full,
             }
         }
 
@@ -299,6 +307,18 @@ mod tests {
         assert!(!timeline.pause.is_paused());
 
         timeline.fail(18..19);
+        assert!(timeline.pause.is_paused());
+    }
+
+    #[test]
+    fn suspects_start_a_pause_once_a_retry_has_committed() {
+        let mut timeline = Timeline::new();
+        for (failures, commit) in [(0..6, 100), (6..12, 101), (0..12, 11)] {
+            timeline.fail(failures);
+            assert!(!timeline.pause.is_paused());
+            timeline.commit(commit);
+        }
+        timeline.fail(0..10);
         assert!(timeline.pause.is_paused());
     }
 

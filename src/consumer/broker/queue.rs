@@ -238,6 +238,19 @@ impl<R: Receipt> Queue<R> {
         Some(batch)
     }
 
+    /// Describes the attempt that begins now at a batch from [`Queue::take`].
+    pub(super) fn begin_attempt(&self, batch: &[Held<R>], is_prefetch_full: bool) -> Attempt {
+        let has_followers = |held: &Held<R>| {
+            let followers = self.lanes.get(&held.lane);
+            followers.is_some_and(|followers| !followers.is_empty())
+        };
+        Attempt {
+            started_at: Instant::now(),
+            is_first: batch.iter().all(Held::is_untried),
+            blocks_others: is_prefetch_full || batch.first().is_some_and(has_followers),
+        }
+    }
+
     /// Marks a batch as done, which unblocks the next messages with the same ordering keys.
     pub(super) fn mark_settled(&mut self, batch: &[Held<R>]) {
         for held in batch {

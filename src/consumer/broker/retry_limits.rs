@@ -69,7 +69,7 @@ impl RetryPolicy {
         let is_excused = pause.was_paused_since(started_at);
         let is_hopeless = error.kind == ErrorKind::Rejected
             || (may_be_at_fault && history.used_attempts + 1 >= self.attempts)
-            || history.blocked_alone > self.patience;
+            || (history.blocked_alone > self.patience && Blame::of(error.kind) == Blame::Unclear);
         if is_hopeless && !is_excused && pause.permit_dead_letter(now) {
             return Decision::DeadLetter;
         }

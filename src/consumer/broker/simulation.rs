@@ -165,11 +165,7 @@ impl Simulation {
             // A failure is faster than a commit, which makes failures in a row more likely.
             let duration_ms = fastrand::u64(if culprit.is_some() { 1..5 } else { 5..15 });
             self.running.push(Transaction {
-                attempt: Attempt {
-                    started_at: Instant::now(),
-                    is_first: batch.iter().all(Held::is_untried),
-                    is_prefetch_full: self.is_prefetch_full(),
-                },
+                attempt: self.queue.begin_attempt(&batch, self.is_prefetch_full()),
                 batch,
                 ends_at: Instant::now() + Duration::from_millis(duration_ms),
                 culprit,
@@ -289,6 +285,32 @@ async fn every_good_message_of_a_backlog_is_processed_if_a_fifth_or_half_are_bad
 }
 
 #[tokio::test(start_paused = true)]
+async fn ordered_keys_get_past_their_bad_messages_while_the_prefetch_has_room() {
+    for keys in [15, 20, 30, 40] {
+        let scenario = Scenario {
+            prefetch: 2_000,
+            keys: Some(keys),
+            bad_share: |_| 0.5,
+            ..BACKLOG
+        };
+        assert_eq!(simulate(scenario).await.good_left, 0, "{scenario:?}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn occasional_failures_of_good_messages_do_not_stop_a_backlog_in_which_half_are_bad() {
+    let backlog = Scenario {
+        bad_share: |_| 0.5,
+        failure_rate: |_| 0.05,
+        duration: 6_000 * SECOND,
+        ..BACKLOG
+    };
+    for scenario in variants(backlog) {
+        assert_eq!(simulate(scenario).await.good_left, 0, "{scenario:?}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn good_messages_behind_300_bad_ones_are_processed_at_once() {
     for batch_size in [1, 50] {
         let scenario = Scenario {
@@ -342,6 +364,7 @@ async fn simulate_good_messages(failure_rate: fn(Duration) -> f64) -> Vec<Outcom
         (200, Duration::ZERO),
         (600, Duration::ZERO),
         (600, SECOND / 20),
+        (600, SECOND / 5),
     ] {
         let traffic = Scenario {
             messages,
