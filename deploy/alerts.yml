@@ -1,7 +1,7 @@
-# Alerts for Prometheus. docs/health.md says what to do about each.
+# Alerting rules for Prometheus. docs/health.md explains what to do about each alert.
 #
-# Every replica reports the same databases, and an update replaces the pods. So the rules join the
-# series by service, database and inbox, and drop labels such as `pod` and `instance`.
+# Every inboxd instance reports the same databases, and an update replaces the pods. The rules
+# therefore aggregate by service, database and inbox, and drop labels such as `pod` and `instance`.
 groups:
   - name: inboxd
     rules:
@@ -11,28 +11,34 @@ groups:
         labels: { severity: critical }
         annotations:
           summary: >-
-            {{ with $labels.database }}{{ . }}: {{ end }}Inserts fail, or messages can be lost or
-            processed twice. See `inboxd status` or the page.
+            {{ with $labels.database }}{{ . }}: {{ end }}Inserts into an inbox fail, or messages can
+            be lost or processed twice. Run `inboxd status` or open the web UI for the cause and the
+            remedy.
 
-      # The partitions last for a week, so this comes five days after the cause.
+      # By default, partitions are created a week ahead, so this fires five days after that stops.
       - alert: InboxdRunwayShort
         expr: min by (namespace, job, database, inbox) (inboxd_runway_seconds) < 2 * 86400
         for: 15m
         labels: { severity: warning }
         annotations:
           summary: >-
-            {{ with $labels.database }}{{ . }}: {{ end }}The partitions of {{ $labels.inbox }} end
-            in {{ $value | humanizeDuration }}. Then its last day grows, or inserts of UUIDv7 ids
-            fail.
+            {{ with $labels.database }}{{ . }}: {{ end }}{{ $labels.inbox }} runs out of partitions
+            in {{ $value | humanizeDuration }}. After that, all new rows go into its last partition,
+            or inserts fail if it is partitioned by UUIDv7 ids. Run `inboxd status` to see why no
+            partitions are being created.
 
       - alert: InboxdDown
         expr: absent(inboxd_build_info)
         for: 15m
         labels: { severity: warning }
         annotations:
-          summary: "inboxd is not running. Inserts go on, but no day is created or removed."
+          summary: >-
+            Prometheus receives no metrics from inboxd. Check that the service is running. While it
+            is stopped, no partitions are created or removed. Inserts continue, except that an inbox
+            partitioned by UUIDv7 ids rejects them once its partitions are used up.
 
-      # Compared with the same time yesterday and with the hours before, so nights raise nothing.
+      # Compares traffic with the last six hours and with the same time yesterday, so that a quiet
+      # night does not raise an alert.
       - alert: InboxdTrafficStopped
         expr: >-
           max by (namespace, job, database, inbox) (increase(inboxd_messages_total[30m])) == 0
@@ -45,15 +51,15 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: >-
-            {{ with $labels.database }}{{ . }}: {{ end }}{{ $labels.inbox }} has had no new message
-            for 30 minutes. Check its consumers.
+            {{ with $labels.database }}{{ . }}: {{ end }}The inbox {{ $labels.inbox }} has received
+            no new messages for 30 minutes. Check its consumers.
 
-      # Covers runs that fail, that do not start, and days that cannot be removed.
+      # Includes maintenance runs that fail or do not start, and partitions that cannot be removed.
       - alert: InboxdWarning
         expr: max by (namespace, job, database) (inboxd_problems{severity="warning"}) > 0
         for: 1h
         labels: { severity: warning }
         annotations:
           summary: >-
-            {{ with $labels.database }}{{ . }}: {{ end }}Maintenance needs attention. See
-            `inboxd status` or the page.
+            {{ with $labels.database }}{{ . }}: {{ end }}inboxd has been reporting a warning for an
+            hour. Run `inboxd status` or open the web UI for the cause and the remedy.

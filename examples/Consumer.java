@@ -4,7 +4,8 @@ import java.sql.SQLException;
 import java.util.UUID;
 
 /**
- * A consumer with JDBC. Its arguments stand for messages from a broker:
+ * An idempotent consumer that uses JDBC. Each command-line argument is a message id, and simulates
+ * one delivery from a broker:
  *
  * <pre>java -cp postgresql.jar Consumer.java 0199a0c5-53c4-7d2c-9f3e-6f2f6c1b8a10</pre>
  */

@@ -1,4 +1,5 @@
-// A consumer with database/sql. Its arguments stand for messages from a broker:
+// An idempotent consumer that uses database/sql. Each command-line argument is a message id, and
+// simulates one delivery from a broker:
 //
 //	go run consumer.go 0199a0c5-53c4-7d2c-9f3e-6f2f6c1b8a10
 package main

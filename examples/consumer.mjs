@@ -1,4 +1,5 @@
-// A consumer with node-postgres. Its arguments stand for messages from a broker:
+// An idempotent consumer that uses node-postgres. Each command-line argument is a message id, and
+// simulates one delivery from a broker:
 //
 //   node consumer.mjs 0199a0c5-53c4-7d2c-9f3e-6f2f6c1b8a10
 import pg from "pg";
@@ -14,7 +15,7 @@ async function processMessage(pool, messageId, topic, work) {
     const isNew = rowCount === 1;
     if (isNew) await work(client);
     const { command } = await client.query("commit");
-    if (command !== "COMMIT") throw new Error("work has hidden an error of the database");
+    if (command !== "COMMIT") throw new Error("the work caught a database error");
     client.release();
     return isNew;
   } catch (error) {

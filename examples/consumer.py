@@ -1,4 +1,6 @@
-"""A consumer with psycopg. Its arguments stand for messages from a broker:
+"""An idempotent consumer that uses psycopg.
+
+Each command-line argument is a message id, and simulates one delivery from a broker:
 
     python3 consumer.py 0199a0c5-53c4-7d2c-9f3e-6f2f6c1b8a10
 """
@@ -19,7 +21,7 @@ def process(connection, message_id, topic, work):
         if is_new:
             work(connection)
         if connection.info.transaction_status == TransactionStatus.INERROR:
-            raise RuntimeError("work has hidden an error of the database")
+            raise RuntimeError("the work caught a database error")
     return is_new
 
 

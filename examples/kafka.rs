@@ -1,5 +1,7 @@
-//! Writes each message of two Kafka topics to the table `orders` once, in batches, and in order
-//! within each key. The id is the header `event-id`.
+//! A Kafka consumer that writes each message of two topics to the table `orders` exactly once.
+//!
+//! Messages are processed in batches, and messages with the same key are processed in order. The
+//! message id is taken from the header `event-id`.
 //!
 //! ```sh
 //! export DATABASE_URL=postgres://… KAFKA_BROKERS=localhost:9092

@@ -1,6 +1,12 @@
-//! Writes each message of the JetStream stream `orders` to the table `orders` once, in order within
-//! each subject. The id is the header `Nats-Msg-Id`. Create the pull consumer `billing` without
-//! `max_deliver`, and a stream for the subject `dead.orders`.
+//! A NATS consumer that writes each message of the JetStream stream `orders` to the table `orders`
+//! exactly once.
+//!
+//! Messages with the same subject are processed in order. The message id is taken from the header
+//! `Nats-Msg-Id`.
+//!
+//! Before you run this example, create the pull consumer `billing` without the setting
+//! `max_deliver`. Also create a stream for the subject `dead.orders`, which receives the messages
+//! that cannot be processed.
 //!
 //! ```sh
 //! export DATABASE_URL=postgres://… NATS_URL=localhost:4222

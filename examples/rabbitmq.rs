@@ -1,5 +1,8 @@
-//! Writes each message of the RabbitMQ queue `orders` to the table `orders` once, in order for
-//! each value of the header `customer`. The id is the property `message-id`.
+//! A RabbitMQ consumer that writes each message of the queue `orders` to the table `orders` exactly
+//! once.
+//!
+//! Messages with the same value in the header `customer` are processed in order. The message id is
+//! taken from the property `message-id`.
 //!
 //! ```sh
 //! export DATABASE_URL=postgres://… AMQP_URL=amqp://guest:guest@localhost:5672/%2f

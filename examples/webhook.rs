@@ -1,5 +1,8 @@
-//! Receives a payment provider's webhooks, and books each payment once. The inbox is a table of the
-//! application's own, with a key of two texts:
+//! An HTTP server that receives a payment provider's webhooks, and records each payment exactly
+//! once.
+//!
+//! The inbox is an ordinary table that belongs to the application. Its message key consists of two
+//! text columns:
 //!
 //! ```sql
 //! create table webhooks (provider text, event_id text, primary key (provider, event_id));
@@ -9,7 +12,8 @@
 //! DATABASE_URL=postgres://… cargo run --example webhook
 //! ```
 //!
-//! Add a check of your provider's signature before you expose it.
+//! This example does not authenticate requests. Before you expose it to a network, add code that
+//! verifies your provider's signature.
 
 use std::{env, time::Duration};
 

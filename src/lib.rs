@@ -1,17 +1,21 @@
-//! Message brokers deliver *at least* once. With inboxd, PostgreSQL does the work of each message
-//! *exactly* once.
+//! A library for idempotent message consumers on PostgreSQL. Message brokers deliver each message
+//! *at least* once. With this library, the database work of each message is committed *exactly*
+//! once.
 //!
-//! A consumer records the id of each message in an `inbox` table, in the transaction that does the
-//! work. The table refuses an id that it has seen before, so the work of a message that is
-//! delivered again is skipped. `inboxd serve` keeps that table small: it creates a partition for
-//! each day and drops the expired ones.
+//! A consumer records the id of each message in a table, the *inbox*, in the same transaction as
+//! the work that the message causes. If the inbox already contains that id, the message is a
+//! duplicate, and the consumer skips the work. The service `inboxd serve` keeps the inbox small: it
+//! creates a partition for each day, and drops the expired partitions.
 //!
-//! **For RabbitMQ, Kafka or NATS, start at [`consumer::broker`].** You write only the handler.
+//! **If you use RabbitMQ, Kafka or NATS, start with [`consumer::broker`].** That module receives,
+//! retries and acknowledges messages. You write only the *handler*, the function that does the work
+//! of one message.
 //!
-//! # Process a message
+//! # Processing a message
 //!
-//! Create the table with `inboxd init`. An ordinary table will do as well:
-//! `create table inbox (message_id uuid primary key)`. Either serves one service.
+//! Create the inbox with `inboxd init`. You can also use an ordinary table, such as
+//! `create table inbox (message_id uuid primary key)`. In both cases, the inbox is for one service
+//! only: a second service would skip the messages that the first has processed.
 //!
 //! ```no_run
 //! use inboxd::consumer::{Disposition, Inbox, Message, MessageId};
@@ -36,20 +40,21 @@
 //!
 //! # Next steps
 //!
-//! | to | see |
+//! | Task | See |
 //! | --- | --- |
-//! | use a table with another key or further columns | [`consumer::Inbox`] |
-//! | reject or postpone a message, also from your own error type | [`consumer::Failure`] |
-//! | test a handler | [`consumer::HandlerTransaction::run`], [`consumer::broker::MemorySource`] |
-//! | let several services process each message | [`consumer::broker::Consumer::new`] |
-//! | process many messages in one transaction | [`consumer::Inbox::process_batch`] |
-//! | begin and commit yourself | [`consumer::Inbox::claim`] |
-//! | know what to do after an error | [`consumer::ErrorKind`], [`consumer::Disposition`] |
-//! | count messages, retries and dead letters | [`consumer::describe_metrics`] |
+//! | Use a table with another message key or with further columns | [`consumer::Inbox`] |
+//! | Reject or postpone a message, including from your own error type | [`consumer::Failure`] |
+//! | Test a handler | [`consumer::HandlerTransaction::run`], [`consumer::broker::MemorySource`] |
+//! | Let several services each process the same message | [`consumer::broker::Consumer::new`] |
+//! | Process many messages in one transaction | [`consumer::Inbox::process_batch`] |
+//! | Begin and commit the transaction in your own code | [`consumer::Inbox::claim`] |
+//! | Decide what to do after an error | [`consumer::ErrorKind`], [`consumer::Disposition`] |
+//! | Collect metrics on messages, retries and dead letters | [`consumer::describe_metrics`] |
 //!
 //! # Features
 //!
-//! These are the dependencies that the examples for brokers need:
+//! The examples that use a broker need the following dependencies. Replace `rabbitmq` with the
+//! feature for your broker.
 //!
 //! ```toml
 //! anyhow = "1"
@@ -63,13 +68,13 @@
 //! tracing-subscriber = "0.3"
 //! ```
 //!
-//! | feature | adds |
+//! | Feature | What it adds |
 //! | --- | --- |
-//! | `rabbitmq` | `RabbitSource`, with TLS, and `lapin` |
-//! | `nats` | `NatsSource`. You connect with `consumer::broker::async_nats` |
-//! | `kafka` | `KafkaSource`, with gzip, snappy, lz4 and zstd. It needs a C compiler and make |
-//! | `kafka-tls` | the same with TLS and SCRAM. It needs OpenSSL's headers and pkg-config |
-//! | `service`, the default | the program `inboxd`. It has no API, so consumers leave it out |
+//! | `rabbitmq` | `RabbitSource`, with TLS support, and a re-export of the client `lapin`. |
+//! | `nats` | `NatsSource`. You open the connection with `consumer::broker::async_nats`. |
+//! | `kafka` | `KafkaSource`, with gzip, snappy, lz4 and zstd. It needs a C compiler and make. |
+//! | `kafka-tls` | `kafka`, plus TLS and SCRAM. It also needs OpenSSL's headers and pkg-config. |
+//! | `service` (default) | The program `inboxd`. It has no API, so turn it off in a consumer. |
 
 mod clock;
 pub mod consumer;

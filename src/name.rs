@@ -31,7 +31,10 @@ pub(crate) struct QualifiedName {
     pub(crate) name: String,
 }
 
-/// The error for a string that is not a valid name for an inbox table.
+/// The error that is returned for a string that is not a valid name for an inbox table.
+///
+/// Its text gives the reason, such as a syntax error, a name that is too long, or a reserved
+/// schema.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("not a valid name for an inbox: {0}")]
 pub struct InvalidTable(&'static str);
@@ -56,11 +59,17 @@ impl QualifiedName {
     /// The reason why an inbox cannot have this name, or `None` if it can.
     pub(crate) fn reason_unfit_for_inbox(&self) -> Option<&'static str> {
         if self.name.len() > MAX_TABLE_BYTES {
-            Some("it is longer than 47 bytes, which leaves no room for the names of its partitions")
+            Some(
+                "the table name is longer than 47 bytes, which leaves no room for the suffixes in \
+                 the names of its partitions and their indexes",
+            )
         } else if self.schema.len() > MAX_NAME_BYTES {
-            Some("the schema's name is longer than 63 bytes")
+            Some("the schema name is longer than 63 bytes")
         } else if is_reserved_schema(&self.schema) {
-            Some("this schema is reserved")
+            Some(
+                "the schema is reserved; use a schema other than inboxd, information_schema or \
+                 one whose name begins with pg_",
+            )
         } else {
             None
         }
@@ -152,13 +161,15 @@ impl FromStr for QualifiedName {
         };
 
         if rest.starts_with('.') {
-            Err(InvalidTable("it has more than one dot; write schema.table"))
+            Err(InvalidTable(
+                "the name has more than one dot; use the form schema.table",
+            ))
         } else if !rest.is_empty() {
-            Err(InvalidTable("there is text behind a closing quote"))
+            Err(InvalidTable("unexpected text after a closing double quote"))
         } else if parsed.schema.is_empty() || parsed.name.is_empty() {
-            Err(InvalidTable("a name is empty"))
+            Err(InvalidTable("the schema name or the table name is empty"))
         } else if text.contains('\0') {
-            Err(InvalidTable("it contains a NUL byte"))
+            Err(InvalidTable("the name contains a NUL byte"))
         } else {
             Ok(parsed)
         }
@@ -184,7 +195,8 @@ fn read_plain_name(text: &str) -> Result<(String, &str), InvalidTable> {
     let has_bad_start = name.starts_with(|c: char| c.is_ascii_digit() || c == '$');
     if !is_plain || has_bad_start {
         return Err(InvalidTable(
-            r#"special characters need double quotes, as in "my-schema"."Inbox""#,
+            "a name that has special characters or begins with a digit needs double quotes, as in \
+             \"my-schema\".\"Inbox\"",
         ));
     }
     Ok((name.to_ascii_lowercase(), rest))
@@ -201,7 +213,7 @@ fn read_quoted_name(mut rest: &str) -> Result<(String, &str), InvalidTable> {
         name.push('"');
         rest = after_second_quote;
     }
-    Err(InvalidTable("a quote is not closed"))
+    Err(InvalidTable("a double quote is not closed"))
 }
 
 #[cfg(test)]
@@ -232,7 +244,7 @@ mod tests {
             ("my-inbox", "double quotes"),
             ("1st", "double quotes"),
             (r#""open"#, "not closed"),
-            (r#""a"b"#, "behind a closing quote"),
+            (r#""a"b"#, "after a closing double quote"),
             ("inboxd.x", "reserved"),
             ("pg_catalog.x", "reserved"),
             (&"x".repeat(48), "longer than 47"),

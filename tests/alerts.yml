@@ -29,23 +29,27 @@ tests:
           - exp_labels: { severity: critical }
             exp_annotations:
               summary: >-
-                Inserts fail, or messages can be lost or processed twice.
-                See `inboxd status` or the page.
+                Inserts into an inbox fail, or messages can be lost or processed twice.
+                Run `inboxd status` or open the web UI for the cause and the remedy.
       - alertname: InboxdRunwayShort
         eval_time: 16m
         exp_alerts:
           - exp_labels: { severity: warning, inbox: public.inbox }
             exp_annotations:
               summary: >-
-                The partitions of public.inbox end in 1d 1h 0m 0s.
-                Then its last day grows, or inserts of UUIDv7 ids fail.
+                public.inbox runs out of partitions in 1d 1h 0m 0s.
+                After that, all new rows go into its last partition,
+                or inserts fail if it is partitioned by UUIDv7 ids.
+                Run `inboxd status` to see why no partitions are being created.
       - { alertname: InboxdWarning, eval_time: 30m }
       - alertname: InboxdWarning
         eval_time: 61m
         exp_alerts:
           - exp_labels: { severity: warning }
             exp_annotations:
-              summary: "Maintenance needs attention. See `inboxd status` or the page."
+              summary: >-
+                inboxd has been reporting a warning for an hour.
+                Run `inboxd status` or open the web UI for the cause and the remedy.
 
   - name: one of two databases is failing
     interval: 1m
@@ -59,8 +63,8 @@ tests:
           - exp_labels: { severity: critical, database: b }
             exp_annotations:
               summary: >-
-                b: Inserts fail, or messages can be lost or processed twice.
-                See `inboxd status` or the page.
+                b: Inserts into an inbox fail, or messages can be lost or processed twice.
+                Run `inboxd status` or open the web UI for the cause and the remedy.
 
   - name: no service
     interval: 1m
@@ -71,7 +75,11 @@ tests:
         exp_alerts:
           - exp_labels: { severity: warning }
             exp_annotations:
-              summary: "inboxd is not running. Inserts go on, but no day is created or removed."
+              summary: >-
+                Prometheus receives no metrics from inboxd. Check that the service is running.
+                While it is stopped, no partitions are created or removed. Inserts continue, except
+                that an inbox partitioned by UUIDv7 ids rejects them once its partitions are used
+                up.
 
   - name: traffic that stops is an alert, unless it does so every day or there never was any
     interval: 5m
@@ -86,7 +94,8 @@ tests:
         exp_alerts:
           - exp_labels: { severity: warning, inbox: stopped }
             exp_annotations:
-              summary: "stopped has had no new message for 30 minutes. Check its consumers."
+              summary: >-
+                The inbox stopped has received no new messages for 30 minutes. Check its consumers.
 
   - name: a quiet night raises nothing, although yesterday's series is that of another pod
     interval: 5m

@@ -13,14 +13,17 @@ use super::{
 const MISSING_INBOX_REMEDY: &str =
     "create the inbox with `inboxd init`, or correct the name given to Inbox::new";
 
-/// A boxed error of any type. A handler's error must convert into it.
+/// A boxed error of any type. The error type of a handler must be convertible into it.
 pub type BoxError = Box<dyn StdError + Send + Sync>;
 
-/// The reason why a message was not processed. The handler's work and the inbox row are rolled
-/// back, unless the kind is [`ErrorKind::CommitUnknown`].
+/// The error that is returned when a message could not be processed.
 ///
-/// Its text includes all underlying errors. Its `source` is only the kind, so that a report of the
-/// whole chain repeats nothing.
+/// The handler's work and the message's inbox row are rolled back, unless the kind is
+/// [`ErrorKind::CommitUnknown`]. In that case, they may have been committed.
+///
+/// The error's text includes the texts of all underlying errors. Its `source` method returns only
+/// the [`ErrorKind`], so that a report of the whole error chain does not repeat those texts. To
+/// obtain an underlying error, use [`Error::find`].
 #[derive(Debug, Clone)]
 pub struct Error {
     pub(super) kind: ErrorKind,
@@ -38,13 +41,16 @@ impl Error {
         self.kind
     }
 
-    /// Returns what to do with the failed delivery. Never acknowledge it as processed.
+    /// Returns what your code should do with the message that failed. Never acknowledge that
+    /// message as processed.
     #[must_use]
     pub fn disposition(&self) -> Disposition {
         Disposition::of(self.kind)
     }
 
-    /// The pause that the handler asked for, if the kind is [`ErrorKind::Postponed`].
+    /// Returns the delay that the handler requested with
+    /// [`Failure::retry_after`](super::Failure::retry_after), if the kind is
+    /// [`ErrorKind::Postponed`]. Returns `None` if the handler requested no delay.
     #[must_use]
     pub fn retry_after(&self) -> Option<Duration> {
         match self.find()? {
@@ -53,7 +59,8 @@ impl Error {
         }
     }
 
-    /// Returns the first underlying error of the type `T`, such as the handler's own error.
+    /// Returns the first underlying error that has the type `T`, such as the handler's own error.
+    /// Returns `None` if there is no such error.
     #[must_use]
     pub fn find<T: StdError + 'static>(&self) -> Option<&T> {
         causes::find(&*self.cause)
@@ -118,8 +125,8 @@ impl Error {
 }
 
 impl From<sqlx::Error> for Error {
-    /// Classifies the error as if a handler had returned it, so that a function that returns this
-    /// type can use `?` on its own queries.
+    /// Classifies the error as if a handler had returned it. This lets a function that returns this
+    /// error type use `?` on its own queries.
     fn from(error: sqlx::Error) -> Self {
         Self::from_stage(Stage::Handler, error)
     }

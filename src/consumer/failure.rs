@@ -4,10 +4,15 @@ use std::time::Duration;
 
 use super::BoxError;
 
-/// An error with which a handler chooses a retry or a dead letter. Its work is rolled back.
+/// An error that a handler returns to choose whether its message is retried or moved to the
+/// dead-letter queue. In both cases, the handler's work is rolled back.
 ///
-/// A handler may return it directly, through `anyhow`, or as a variant of its own error type that
-/// is marked `#[from]`, `#[source]` or `#[error(transparent)]`.
+/// A handler can return a `Failure` directly, inside an `anyhow::Error`, or inside a variant of its
+/// own error type. Such a variant must be marked `#[from]`, `#[source]` or `#[error(transparent)]`.
+///
+/// A [`Consumer`](super::broker::Consumer) carries out the handler's choice. If you call
+/// [`Inbox::process`](super::Inbox::process) yourself, it returns an error, and
+/// [`Error::disposition`](super::Error::disposition) tells you what to do with the message.
 ///
 /// # Examples
 /// ```
@@ -18,7 +23,7 @@ use super::BoxError;
 ///     Ok(serde_json::from_slice(payload).map_err(Failure::reject)?)
 /// }
 ///
-/// // An error type that does not know this crate is converted: `.map_err(decide)`.
+/// // If your error type does not contain a `Failure`, convert it with `.map_err(decide)`.
 /// #[derive(Debug, thiserror::Error)]
 /// enum OrderError {
 ///     #[error("the amount is negative")]
@@ -54,21 +59,30 @@ pub(super) enum Request {
 }
 
 impl Failure {
-    /// Dead-letters the message at once. The reason is an error or a text. If the reason is a
-    /// database outage, the message is retried instead.
+    /// Creates a failure that moves the message to the dead-letter queue immediately, without a
+    /// retry. `reason` can be an error or a string.
+    ///
+    /// If `reason` is an error that indicates a database outage, the message is retried instead.
     pub fn reject(reason: impl Into<BoxError>) -> Self {
         Self(Request::Reject(reason.into()))
     }
 
-    /// The message is tried again until its attempts are used up, as after any other error. If 10
-    /// different messages in a row fail, the consumer
-    /// [pauses](super::broker#if-every-message-fails) instead.
+    /// Creates a failure that causes the message to be retried, as any other error from a handler
+    /// does. When the message has used up its attempts, it is moved to the dead-letter queue.
+    ///
+    /// If 10 different messages fail in a row (the default threshold), the consumer
+    /// [pauses](super::broker#if-every-message-fails) instead of using up their attempts.
     pub fn retry(reason: impl Into<BoxError>) -> Self {
         Self(Request::Retry(reason.into()))
     }
 
-    /// Retries the message after this pause, without limit. Use it while another service is down.
-    /// To give up, check [`Delivery::attempt`](super::broker::Delivery::attempt).
+    /// Creates a failure that causes the message to be retried after waiting for `pause`. Use it
+    /// while another service that the handler needs is unavailable.
+    ///
+    /// This failure does not use up any of the message's attempts, so the number of retries is
+    /// unlimited. To give up eventually, check
+    /// [`Delivery::attempt`](super::broker::Delivery::attempt) in the handler, and return
+    /// [`Failure::reject`].
     pub fn retry_after(pause: Duration, reason: impl Into<BoxError>) -> Self {
         Self(Request::RetryAfter(pause, reason.into()))
     }

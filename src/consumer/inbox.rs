@@ -43,24 +43,29 @@ const CONFLICT_BACKOFF: Backoff = Backoff {
     longest: Duration::from_millis(50),
 };
 
-/// An isolation level that is stricter than PostgreSQL's default.
+/// A transaction isolation level that is stricter than PostgreSQL's default, READ COMMITTED. Pass
+/// it to [`Inbox::with_isolation`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 pub enum Isolation {
-    /// `repeatable read`
+    /// The isolation level REPEATABLE READ.
     RepeatableRead,
-    /// `serializable`
+    /// The isolation level SERIALIZABLE.
     Serializable,
 }
 
-/// The name and settings of an inbox table. It holds no connection and is cheap to clone.
+/// An inbox table, in which messages are recorded so that their duplicates can be detected.
 ///
-/// Any table with a unique key can be an inbox. Its key and the types of its columns are read from
-/// the database at the first use.
+/// An `Inbox` holds only the table's name and your settings. It holds no database connection, and
+/// is cheap to clone.
+///
+/// Any table with a unique key can be an inbox. The library reads the table's keys and column types
+/// from the database when the inbox is first used.
 ///
 /// # Examples
-/// For a table created by `inboxd init`, the name is enough. For another table, name the id column,
-/// and set the other columns on each [`Message`].
+/// For a table that was created by `inboxd init`, you need only the table's name. For any other
+/// table, also specify the column that stores the id, and set the values of the other columns on
+/// each [`Message`].
 /// ```
 /// use inboxd::consumer::{Inbox, Message, MessageId};
 ///
@@ -93,18 +98,26 @@ pub(super) struct Committed<T> {
 }
 
 impl Inbox {
-    /// The maximum number of messages in a batch. Each takes an entry in PostgreSQL's shared lock
-    /// table until its transaction ends.
+    /// The maximum number of messages in one batch. There is a limit because each message takes an
+    /// entry in PostgreSQL's shared lock table until its transaction ends.
     ///
-    /// [`Inbox::claim_batch`] refuses more messages. [`Inbox::process_batch`] accepts more, and
-    /// divides them among several transactions.
+    /// [`Inbox::claim_batch`] returns an error if it is given more messages.
+    /// [`Inbox::process_batch`] accepts any number of messages, and divides them among several
+    /// transactions.
     pub const MAX_BATCH: usize = 1_000;
 
-    /// An inbox table, written as in SQL: `inbox`, or `sales."Order Inbox"`. The schema is `public`
-    /// if it is left out.
+    /// Creates an `Inbox` for the table with the given name. This function does not access the
+    /// database.
+    ///
+    /// Write the name as in SQL, for example `inbox` or `sales."Order Inbox"`. If you leave out the
+    /// schema, it is `public`.
     ///
     /// # Errors
-    /// Fails if `table` is not a valid name for an inbox table.
+    /// Returns an error in any of these cases:
+    ///
+    /// - `table` does not have the form `table` or `schema.table`.
+    /// - The table name is longer than 47 bytes, or the schema name is longer than 63 bytes.
+    /// - The schema is `inboxd` or `information_schema`, or its name begins with `pg_`.
     pub fn new(table: &str) -> Result<Self, InvalidTable> {
         let name = QualifiedName::parse_inbox(table)?;
         Ok(Self {
@@ -121,63 +134,80 @@ impl Inbox {
         })
     }
 
-    /// The column that stores a message's id, without quotes. The default is `message_id`.
+    /// Sets the name of the column that stores the message id. Write the name without SQL quotes.
+    /// The default is `message_id`.
     #[must_use]
     pub fn with_id_column(mut self, column: impl Into<String>) -> Self {
         self.target.id_column = column.into();
         self
     }
 
-    /// Bounds the wait for a message that another transaction is processing. The default is 5
-    /// seconds.
+    /// Sets how long to wait for a lock, for example while another transaction is processing the
+    /// same message. The default is 5 seconds. A longer wait fails with [`ErrorKind::Locked`].
     ///
-    /// [`Inbox::process`] sets it as the transaction's `lock_timeout`, so it also applies to the
-    /// handler's statements.
+    /// The library sets this value as the `lock_timeout` of each transaction that it begins for
+    /// this inbox, as in [`Inbox::process`]. The limit therefore also applies to the handler's
+    /// statements. It does not apply to [`Inbox::claim`], which runs in your own transaction.
     #[must_use]
     pub fn with_lock_timeout(mut self, timeout: Duration) -> Self {
         self.lock_timeout = timeout;
         self
     }
 
-    /// Sets the isolation level of the handlers' transactions. The default is the database's.
+    /// Sets the isolation level of the transactions in which handlers run. By default, they use the
+    /// database's default isolation level.
     #[must_use]
     pub fn with_isolation(mut self, isolation: Isolation) -> Self {
         self.isolation = Some(isolation);
         self
     }
 
-    /// Avoids named prepared statements, which break with a pooler in transaction mode, such as
-    /// pgbouncer before 1.21. Use `persistent(false)` for your handlers' queries as well.
+    /// Stops the library from using named prepared statements for this inbox.
+    ///
+    /// Such statements fail with some connection poolers in transaction mode, such as pgbouncer
+    /// before version 1.21. With such a pooler, also call `persistent(false)` on the queries in
+    /// your handlers.
     #[must_use]
     pub fn without_prepared_statements(mut self) -> Self {
         self.target.uses_prepared_statements = false;
         self
     }
 
-    /// Declares that the inbox is partitioned by `message_id` and keeps this many days. If a
-    /// message has no partition because its id is too old, too far ahead or not a UUIDv7, the error
-    /// is then [`ErrorKind::Rejected`] instead of [`ErrorKind::NoPartition`].
+    /// Declares that the inbox is partitioned by the UUIDv7 ids in `message_id`, and that its
+    /// retention period is `retention_days` days.
+    ///
+    /// This setting changes only the error for a message for which the inbox has no partition. That
+    /// error is [`ErrorKind::Rejected`] instead of [`ErrorKind::NoPartition`] in these cases:
+    ///
+    /// - The time in the message's id is older than the retention period.
+    /// - The time in the id is more than one day in the future.
+    /// - The id is not a UUIDv7.
     #[must_use]
     pub fn partitioned_by_message_id(mut self, retention_days: u32) -> Self {
         self.retention = Some(TimeDelta::days(retention_days.into()));
         self
     }
 
-    /// Processes a message exactly once: begins a transaction, records the message, runs the
-    /// handler in the same transaction and commits. If the message was processed before, the
-    /// handler does not run.
+    /// Processes a message exactly once.
     ///
-    /// After a deadlock or a serialization failure the whole transaction runs again, up to five
-    /// times, each with a clone of the handler. If the handler fails or panics, or if the returned
-    /// future is dropped, everything is rolled back.
+    /// This method begins a transaction, records the message in the inbox, runs the handler in the
+    /// same transaction, and commits. It then returns [`Outcome::Processed`] with the handler's
+    /// value. If the message has already been processed, the handler does not run, and the result
+    /// is [`Outcome::Duplicate`]. Acknowledge the message in both cases.
+    ///
+    /// After a deadlock or a serialisation failure, the whole transaction is retried, for up to
+    /// five attempts in total. Each attempt calls a clone of the handler. If the handler fails or
+    /// panics, or if the returned future is dropped, the transaction is rolled back.
     ///
     /// # Errors
-    /// Fails if the message was not processed, or if the outcome is unknown. Do not acknowledge the
-    /// message. [`Error::disposition`] says what to do instead.
+    /// Returns an error if the message was not processed, or if the outcome of the commit is
+    /// unknown. Do not acknowledge the message. [`Error::disposition`] tells you what to do
+    /// instead.
     ///
     /// # Examples
-    /// The handler can borrow variables, and the future can be spawned. A closure that uses `?`
-    /// must name its error type, as `anyhow::Ok(())` or `Ok::<_, sqlx::Error>(())` do.
+    /// The handler can borrow variables, and the returned future can be spawned. If the closure
+    /// uses `?`, it must state its error type, for example by ending with `anyhow::Ok(())` or
+    /// `Ok::<_, sqlx::Error>(())`.
     /// ```no_run
     /// use inboxd::consumer::{Inbox, Message, MessageId};
     ///
@@ -217,15 +247,24 @@ impl Inbox {
         }
     }
 
-    /// Processes several messages in one transaction, and returns their results in the same order.
-    /// The handler gets the indexes of the new messages, and does not run if there are none.
+    /// Processes several messages in one transaction. Returns one result for each message, in the
+    /// same order as `messages`.
     ///
-    /// More than [`Inbox::MAX_BATCH`] messages are divided into parts of at most that size. Each
-    /// part has its own transaction and its own call of the handler.
+    /// The handler receives the transaction and a list of the new messages, as indexes into
+    /// `messages`. If all messages are duplicates, the handler does not run.
     ///
-    /// If a message may have caused a failure, each half of the batch is retried separately. So
-    /// only a poison message fails, and the others are committed. After a lost connection, a
-    /// lock timeout or [`Failure::retry_after`](super::Failure::retry_after), the whole part fails.
+    /// If there are more than [`Inbox::MAX_BATCH`] messages, they are divided into parts of at most
+    /// that size. Each part has its own transaction and its own call of the handler.
+    ///
+    /// # Errors
+    /// The result for a message is an error if that message was not processed, or if the outcome of
+    /// the commit is unknown. Acknowledge only the messages whose result is `Ok`.
+    ///
+    /// If one of the messages may have caused a failure, the batch is split in half, and each half
+    /// is retried separately. This is repeated until only the message at fault fails, and the
+    /// others are committed. A batch is not split after a lost connection, a lock timeout or
+    /// [`Failure::retry_after`](super::Failure::retry_after). In those cases, all messages of that
+    /// transaction fail.
     ///
     /// # Examples
     /// ```no_run
@@ -289,15 +328,22 @@ impl Inbox {
         results
     }
 
-    /// Records a message in an open transaction: your own, which you end with
-    /// [`commit`](super::commit()), or one that a framework has begun on this connection.
+    /// Records a message in the inbox within an open transaction, and returns whether the message
+    /// is new or a duplicate.
     ///
-    /// Set `lock_timeout` in the transaction. Otherwise this call waits without limit while another
+    /// The transaction can be one that your code has begun, which you should end with
+    /// [`commit`](super::commit()). It can also be one that a framework has begun on this
+    /// connection.
+    ///
+    /// Set `lock_timeout` in the transaction. Otherwise, this call waits indefinitely while another
     /// transaction is processing the same message.
     ///
     /// # Errors
-    /// Fails if the message could not be recorded. You must then roll back the transaction. Also
-    /// fails outside a transaction, where the message would be recorded without its work.
+    /// Returns an error if the message could not be recorded. You must then roll back the
+    /// transaction.
+    ///
+    /// Returns [`ErrorKind::Misconfigured`] if the connection has no open transaction, because the
+    /// message would then be recorded independently of its work.
     ///
     /// # Examples
     /// ```no_run
@@ -323,17 +369,24 @@ impl Inbox {
         Ok(claims[0])
     }
 
-    /// Records several messages with one statement, and returns their claims in the same order.
+    /// Records several messages in the inbox within an open transaction, as [`Inbox::claim`] does
+    /// for one message. Returns one [`Claim`] for each message, in the same order as `messages`.
     ///
-    /// It falls back to one statement per message if the role lacks `select`, if row security
-    /// applies, or if a key column is not a UUID, text, integer or enum.
+    /// The messages are normally inserted with a single statement. One statement per message is
+    /// used instead in these cases:
+    ///
+    /// - The role lacks the `select` privilege on a column of the message key.
+    /// - Row-level security applies to the inbox.
+    /// - A column of the message key has a type other than a UUID, text, an integer or an enum.
     ///
     /// # Errors
-    /// Fails if the batch could not be recorded. You must then roll back the transaction. After
-    /// [`ErrorKind::Database`], claim the messages one at a time to find the one at fault.
+    /// Returns an error if the batch could not be recorded. You must then roll back the
+    /// transaction. After an error of the kind [`ErrorKind::Database`], claim the messages one at a
+    /// time to find the message that caused it.
     ///
-    /// More than [`Inbox::MAX_BATCH`] messages fail with [`ErrorKind::Misconfigured`], and none is
-    /// recorded. Divide them among several transactions, or use [`Inbox::process_batch`].
+    /// If there are more than [`Inbox::MAX_BATCH`] messages, the error is
+    /// [`ErrorKind::Misconfigured`], and no message is recorded. Divide the messages among several
+    /// transactions, or use [`Inbox::process_batch`].
     pub async fn claim_batch(
         &self,
         transaction: &mut PgConnection,
@@ -341,8 +394,8 @@ impl Inbox {
     ) -> Result<Vec<Claim>, Error> {
         if messages.len() > Self::MAX_BATCH {
             return Err(Error::misconfigured(format!(
-                "the batch has {} messages, but Inbox::MAX_BATCH is {}; divide it among several \
-                 transactions, or use Inbox::process_batch",
+                "the batch has {} messages, but the limit (Inbox::MAX_BATCH) is {}; divide the \
+                 messages among several transactions, or use Inbox::process_batch",
                 messages.len(),
                 Self::MAX_BATCH
             )));
@@ -461,7 +514,7 @@ impl Inbox {
             };
 
             let inbox = self.target.name.to_string();
-            tracing::debug!(inbox, attempt, %error, "the transaction runs again");
+            tracing::debug!(inbox, attempt, %error, "retrying the transaction after a conflict");
             self.metrics.record_retry(error.kind);
             tokio::time::sleep(CONFLICT_BACKOFF.pause_after(attempt)).await;
             attempt += 1;
@@ -494,13 +547,15 @@ impl Inbox {
         for message in messages {
             match message.id.created_at() {
                 Some(time) if time < now - retention => {
-                    let reason = "its id is older than the inbox's retention, so it may have been \
-                        processed before";
+                    let reason = "the time in the message id is older than the inbox's retention \
+                        period, so the message may already have been processed";
                     return Err(Failure::reject(reason).into());
                 }
                 Some(time) if time < now + TimeDelta::days(1) => {}
-                Some(_) => return Err("the time in its id is over a day in the future".into()),
-                None => return Err("its id is not a UUIDv7".into()),
+                Some(_) => {
+                    return Err("the time in the message id is over one day in the future".into());
+                }
+                None => return Err("the message id is not a UUIDv7".into()),
             }
         }
         Ok(())
@@ -519,7 +574,10 @@ async fn require_transaction(connection: &mut PgConnection) -> Result<(), Error>
     };
     let error = Error::from_own_statement(error);
     if error.kind == ErrorKind::RolledBack {
-        return Err(Error::misconfigured("a claim needs an open transaction"));
+        return Err(Error::misconfigured(
+            "Inbox::claim and Inbox::claim_batch need an open transaction; begin one, and do the \
+             message's work in that same transaction",
+        ));
     }
     Err(error)
 }

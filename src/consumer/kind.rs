@@ -1,45 +1,66 @@
 //! The kinds of errors, with their names in metrics and their texts.
 
-/// The cause of an [`Error`](super::Error).
+/// The category of an [`Error`](super::Error), as returned by [`Error::kind`](super::Error::kind).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, thiserror::Error)]
 #[error("error kind `{}`", self.label())]
 #[non_exhaustive]
 pub enum ErrorKind {
-    /// The handler returned [`Failure::reject`](super::Failure::reject), the message has no valid
-    /// id, a value does not fit its column of the inbox, or the timestamp of a UUIDv7 is outside
-    /// the inbox's retention.
+    /// The message cannot be processed, and a retry would not help. The cause is one of these:
+    ///
+    /// - The handler returned [`Failure::reject`](super::Failure::reject).
+    /// - The message has no valid id.
+    /// - One of the message's values does not fit its column in the inbox.
+    /// - The time in the message's UUIDv7 id is outside the inbox's retention period. See
+    ///   [`Inbox::partitioned_by_message_id`](super::Inbox::partitioned_by_message_id).
     Rejected,
     /// The handler returned an error.
     Handler,
-    /// The server refused the inbox row or the commit, for example for a constraint of your own.
+    /// PostgreSQL rejected the message's inbox row or the commit, for example because one of your
+    /// own constraints was violated.
     Database,
-    /// The handler ignored an SQL error, or ended or kept its transaction.
+    /// The library could not commit the transaction. The handler ignored an SQL error, ended the
+    /// transaction itself, or kept its [`HandlerTransaction`](super::HandlerTransaction) after it
+    /// had returned.
     RolledBack,
-    /// The server ended the session, because the handler took longer than
+    /// PostgreSQL ended the session because the handler took longer than
     /// `idle_in_transaction_session_timeout` or `transaction_timeout` allows.
     TimedOut,
-    /// A statement timed out, exceeded a limit of the server, or lacks a table, column or
-    /// privilege. That may be a migration or an overload, or may concern only this message.
+    /// A statement timed out, exceeded a limit of the server, or needs a table, column or privilege
+    /// that is missing.
+    ///
+    /// The cause can affect all messages, as during a migration or an overload, or only this
+    /// message.
     Blocked,
     /// The inbox has no partition for the message.
     NoPartition,
-    /// A lock was not granted in time. Another transaction may be processing this message.
+    /// A lock could not be obtained within the lock timeout. Another transaction may be processing
+    /// the same message.
     Locked,
-    /// The transaction hit a deadlock or a serialization failure, and retries did not help.
+    /// The transaction failed with a deadlock or a serialisation failure, and retries did not help.
     Conflict,
     /// The handler returned [`Failure::retry_after`](super::Failure::retry_after).
     Postponed,
-    /// The connection was lost during COMMIT. If it did commit, the redelivery is a duplicate.
+    /// The connection was lost during COMMIT, so the transaction may or may not have committed.
+    ///
+    /// Do not acknowledge the message. If the transaction did commit, the next delivery is skipped
+    /// as a duplicate.
     CommitUnknown,
     /// The database cannot be reached, does not accept writes, or is overloaded.
     Unavailable,
-    /// The database or the role does not exist, or a certificate is not accepted.
+    /// The connection was refused because the database or the role does not exist, or because a TLS
+    /// certificate was not accepted.
     Refused,
-    /// The password is wrong, the pool is closed, the columns do not match the inbox table, a
-    /// consumer of another name uses the inbox, or a claim exceeds
-    /// [`Inbox::MAX_BATCH`](super::Inbox::MAX_BATCH).
+    /// The consumer is configured or called incorrectly. Possible causes include these:
+    ///
+    /// - The database password is wrong.
+    /// - The connection pool has been closed.
+    /// - The columns that the consumer sets do not match the inbox table.
+    /// - A consumer with another name already uses the inbox.
+    /// - [`Inbox::claim_batch`](super::Inbox::claim_batch) was called with more than
+    ///   [`Inbox::MAX_BATCH`](super::Inbox::MAX_BATCH) messages.
     Misconfigured,
-    /// The broker refuses the consumer, or has a message that its client library cannot parse.
+    /// The broker has rejected the consumer, or holds a message that the broker's client library
+    /// cannot parse.
     Broker,
 }
 
@@ -72,31 +93,33 @@ impl ErrorKind {
             Self::Handler => "the handler failed",
             Self::Database => "the database refused the message",
             Self::RolledBack => {
-                "the server rolled back instead of committing; a handler must return the SQL \
-                 errors that it meets, and must not end or keep its transaction"
+                "the transaction was rolled back instead of committed; a handler must return any \
+                 SQL error that occurs, must not end its transaction, and must not keep the \
+                 transaction after returning"
             }
             Self::TimedOut => {
-                "the handler took longer than the server allows; make it faster, or raise \
-                 idle_in_transaction_session_timeout or transaction_timeout for its role"
+                "the handler took longer than PostgreSQL allows; make the handler faster, or raise \
+                 idle_in_transaction_session_timeout or transaction_timeout for the consumer's role"
             }
-            Self::Blocked => "the database cannot run a statement",
+            Self::Blocked => "the database could not run a statement",
             Self::NoPartition => {
-                "the inbox has no partition for this message; check `inboxd status`, and see \
-                 Inbox::partitioned_by_message_id if ids are UUIDv7"
+                "the inbox has no partition for this message; run `inboxd status`, and if the \
+                 inbox is partitioned by UUIDv7 ids, see Inbox::partitioned_by_message_id"
             }
             Self::Locked => {
-                "another transaction is processing this message, or holds a lock that it needs; \
-                 do not acknowledge the message"
+                "another transaction is processing this message, or holds a lock that is needed to \
+                 process it; do not acknowledge the message"
             }
-            Self::Conflict => "the transaction collided with others",
+            Self::Conflict => "the transaction conflicted with a concurrent transaction",
             Self::Postponed => "the handler postponed the message",
             Self::CommitUnknown => {
-                "the connection was lost during COMMIT; do not acknowledge the message; the next \
-                 delivery shows the result"
+                "the connection was lost during COMMIT, so the outcome is unknown; do not \
+                 acknowledge the message; if the commit succeeded, the next delivery is skipped as \
+                 a duplicate"
             }
             Self::Unavailable => "the database is not available",
             Self::Refused => "cannot log in to the database",
-            Self::Misconfigured => "the consumer's settings are wrong",
+            Self::Misconfigured => "the consumer is misconfigured",
             Self::Broker => "cannot consume from the broker",
         }
     }

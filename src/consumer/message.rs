@@ -4,13 +4,18 @@ use std::{collections::BTreeMap, fmt};
 
 use super::MessageId;
 
-/// A message as the inbox records it. [`Inbox`](super::Inbox) has an example.
+/// A message as it is recorded in the inbox table: its id, its topic, and values for any further
+/// columns.
+///
+/// See [`Inbox`](super::Inbox) for an example.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub struct Message {
-    /// The id of the message. It must be the same in every delivery.
+    /// The id of the message. It must be the same each time that the message is delivered.
     pub id: MessageId,
-    /// A topic, subject or routing key. It is stored if the table has a column `topic`, and cut to
-    /// that column's length unless it is part of a key.
+    /// The topic, subject or routing key of the message.
+    ///
+    /// It is stored only if the inbox has a column named `topic`. A value that is too long for that
+    /// column is truncated, unless the column is part of a unique key.
     pub topic: String,
     pub(super) columns: BTreeMap<String, Option<Vec<u8>>>,
 }
@@ -25,17 +30,26 @@ impl Message {
         }
     }
 
-    /// Sets a column of the inbox row, named without quotes. Set every key column besides the id,
-    /// and every required column. The other columns get their defaults.
+    /// Sets the value of a column in the message's inbox row. Write the column name without SQL
+    /// quotes.
     ///
-    /// The value is sent as a parameter, and PostgreSQL reads its text as the column's type. That
-    /// works for numbers, UUIDs, chrono's times and `serde_json::Value`.
+    /// You must set every column of the message key, and every column that requires a value. The id
+    /// column and the column `topic` are filled in automatically. Any other column that you do not
+    /// set gets its default.
+    ///
+    /// The value is formatted as text and sent as a query parameter. PostgreSQL then converts that
+    /// text to the column's type. This works for strings, numbers, UUIDs, chrono's date and time
+    /// types, and `serde_json::Value`.
     #[must_use]
     pub fn with(self, column: impl Into<String>, value: impl fmt::Display) -> Self {
         self.with_optional(column, Some(value))
     }
 
-    /// Sets a column like [`Message::with`], or to null. A null in the key rejects the message.
+    /// Sets a column as [`Message::with`] does, or sets it to null if `value` is `None`.
+    ///
+    /// If a column of the message key is null, the message fails with
+    /// [`ErrorKind::Rejected`](super::ErrorKind::Rejected), because its duplicates could not be
+    /// detected.
     #[must_use]
     pub fn with_optional(
         mut self,
@@ -47,7 +61,10 @@ impl Message {
         self
     }
 
-    /// Sets a column to bytes, such as a payload. They must be UTF-8 unless the column is `bytea`.
+    /// Sets a column to a sequence of bytes, such as the message's payload.
+    ///
+    /// Unless the column has the type `bytea`, the bytes must be valid UTF-8. Otherwise, the
+    /// message fails with [`ErrorKind::Rejected`](super::ErrorKind::Rejected).
     #[must_use]
     pub fn with_bytes(mut self, column: impl Into<String>, value: impl AsRef<[u8]>) -> Self {
         let bytes = value.as_ref().to_vec();

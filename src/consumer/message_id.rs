@@ -5,9 +5,10 @@ use std::fmt;
 use chrono::{DateTime, Utc};
 use uuid::Uuid;
 
-/// The id by which a message is recognised: a UUID, a number, or any other text.
+/// The id that identifies a message: a UUID, a number, or any other text.
 ///
-/// A column of the type `uuid` stores [`MessageId::uuid`]. Any other column stores the id as it is.
+/// If the inbox's id column has the type `uuid`, it stores the value of [`MessageId::uuid`]. A
+/// column of any other type stores the id as it is.
 ///
 /// # Examples
 /// ```
@@ -21,7 +22,8 @@ use uuid::Uuid;
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct MessageId(String);
 
-/// A value that cannot be the id of a message.
+/// The error that is returned for a value that cannot be used as a message id, such as an empty
+/// string. Its text includes the value and the reason.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{value:?} cannot be a message id: {reason}")]
 pub struct InvalidId {
@@ -30,45 +32,53 @@ pub struct InvalidId {
 }
 
 impl MessageId {
-    /// The namespace of [`MessageId::uuid`], for producers and consumers in other languages.
+    /// The UUIDv5 namespace in which [`MessageId::uuid`] hashes ids that are not UUIDs. Producers
+    /// and consumers in other languages can use it to derive the same UUIDs.
     pub const NAMESPACE: Uuid = Uuid::from_u128(0xde7b9259_5b8a_5ce0_bfae_af4a6534c58d);
 
-    /// Takes the id that the producer gave the message.
+    /// Creates a message id from the id that the producer gave the message.
     ///
     /// # Errors
-    /// Fails if the id is blank, or the nil or max UUID. Producers send those when they have no id.
+    /// Returns an error if the id is empty, consists only of whitespace, or is the nil UUID or the
+    /// max UUID. Producers send such values when they have no id, so unrelated messages would be
+    /// mistaken for duplicates.
     pub fn new(id: impl fmt::Display) -> Result<Self, InvalidId> {
         let id = id.to_string();
         let is_placeholder = Uuid::try_parse(&id).is_ok_and(|uuid| uuid.is_nil() || uuid.is_max());
         if id.trim().is_empty() || is_placeholder {
             return Err(InvalidId {
                 value: id,
-                reason: "every message without an id would share it",
+                reason: "it is blank or a placeholder, so unrelated messages without an id would \
+                         be mistaken for duplicates",
             });
         }
         Ok(Self(id))
     }
 
-    /// Derives a UUIDv7 from an event's creation time and its unique name, for inboxes that are
-    /// partitioned by `message_id`.
+    /// Derives a UUIDv7 from the creation time of an event and a name that is unique to that event.
+    /// Use it for an inbox that is partitioned by `message_id`.
     ///
-    /// Pass the time at which the event was created, not delivered. Otherwise each delivery would
-    /// get a different id, and duplicates would not be detected.
+    /// The same time and name always give the same id. The time is truncated to milliseconds.
+    ///
+    /// Pass the time at which the event was created, and not the time at which it was delivered.
+    /// Otherwise, each delivery would get a different id, and duplicates would not be detected.
     ///
     /// # Errors
-    /// Fails if the name is empty, or if the time is before 1970.
+    /// Returns an error if [`MessageId::new`] rejects `name`, for example because it is empty, or
+    /// if `created_at` is before 1970.
     pub fn from_event(created_at: DateTime<Utc>, name: &str) -> Result<Self, InvalidId> {
         let name = Self::new(name)?;
         let Ok(millis) = u64::try_from(created_at.timestamp_millis()) else {
             return Err(InvalidId {
                 value: created_at.to_string(),
-                reason: "a UUIDv7 begins in 1970",
+                reason: "a UUIDv7 cannot encode a time before 1970",
             });
         };
         Ok(Self::from_hash_and_time(name.hash_to_uuid(), millis))
     }
 
-    /// The creation time that a UUIDv7 contains. `None` for other UUIDs.
+    /// Returns the creation time that is encoded in a UUIDv7, to the millisecond. Returns `None` if
+    /// the id is not a UUIDv7.
     #[must_use]
     pub fn created_at(&self) -> Option<DateTime<Utc>> {
         let id = self.uuid();
@@ -85,7 +95,8 @@ impl MessageId {
         &self.0
     }
 
-    /// Returns the id as a UUID. Other text is hashed to a UUIDv5 in [`MessageId::NAMESPACE`].
+    /// Returns the id as a UUID. An id that is not already a UUID is hashed to a UUIDv5 in the
+    /// namespace [`MessageId::NAMESPACE`].
     #[must_use]
     pub fn uuid(&self) -> Uuid {
         Uuid::try_parse(&self.0).unwrap_or_else(|_| self.hash_to_uuid())

@@ -15,25 +15,54 @@ const DEAD_LETTERS: &str = "inboxd_consumer_dead_letters_total";
 const WAITING: &str = "inboxd_consumer_waiting_messages";
 const OLDEST: &str = "inboxd_consumer_oldest_waiting_seconds";
 
-/// Registers descriptions of the consumer's metrics with the recorder of the crate `metrics` 0.24.
+/// Registers the descriptions and units of the consumer's metrics with the installed recorder of
+/// the crate `metrics` 0.24.
 ///
-/// Every series has the label `inbox`. A reason is an [`ErrorKind`] in snake case.
+/// Every metric has the label `inbox`. Where a label gives the reason for a failure, its value is
+/// an [`ErrorKind`] in snake case, such as `timed_out`.
 ///
-/// | series | further label |
-/// | --- | --- |
-/// | `inboxd_consumer_messages_total` | `result`: `processed`, `duplicate`, or a reason |
-/// | `inboxd_consumer_retries_total` | `reason` |
-/// | `inboxd_consumer_dead_letters_total` | `reason` |
-/// | `inboxd_consumer_duration_seconds`, a histogram of committed transactions | |
-/// | `inboxd_consumer_waiting_messages`: received, and not processed yet | `consumer` |
-/// | `inboxd_consumer_oldest_waiting_seconds`: since the oldest of those arrived | `consumer` |
+/// - `inboxd_consumer_messages_total` counts the attempts to process a message. Its label `result`
+///   is `processed`, `duplicate`, or the reason for the failure.
+/// - `inboxd_consumer_retries_total` counts retries. It has the label `reason`.
+/// - `inboxd_consumer_dead_letters_total` counts the messages that were moved to the dead-letter
+///   queue. It has the label `reason`.
+/// - `inboxd_consumer_duration_seconds` is a histogram of the duration of committed transactions,
+///   in seconds.
+/// - `inboxd_consumer_waiting_messages` is a gauge of the messages that have been received but not
+///   yet processed. It has the label `consumer`.
+/// - `inboxd_consumer_oldest_waiting_seconds` is a gauge of the time since the oldest of those
+///   messages was received, in seconds. It has the label `consumer`.
 pub fn describe_metrics() {
-    describe_gauge!(WAITING, Unit::Count, "Messages that the consumer holds.");
-    describe_gauge!(OLDEST, Unit::Seconds, "Age of the oldest held message.");
-    describe_counter!(MESSAGES, Unit::Count, "Attempts by their result.");
-    describe_counter!(RETRIES, Unit::Count, "Messages to be tried again.");
-    describe_counter!(DEAD_LETTERS, Unit::Count, "Dead letters that were stored.");
-    describe_histogram!(DURATION, Unit::Seconds, "Time from BEGIN to COMMIT.");
+    describe_gauge!(
+        WAITING,
+        Unit::Count,
+        "Messages that the consumer has received but not yet processed."
+    );
+    describe_gauge!(
+        OLDEST,
+        Unit::Seconds,
+        "Time since the consumer received the oldest message that it has not yet processed."
+    );
+    describe_counter!(
+        MESSAGES,
+        Unit::Count,
+        "Attempts to process a message, by result: processed, duplicate or the kind of error."
+    );
+    describe_counter!(
+        RETRIES,
+        Unit::Count,
+        "Retries after a failure, by the kind of error."
+    );
+    describe_counter!(
+        DEAD_LETTERS,
+        Unit::Count,
+        "Messages that were moved to the dead-letter queue, by the kind of error."
+    );
+    describe_histogram!(
+        DURATION,
+        Unit::Seconds,
+        "Duration of the consumer's committed transactions."
+    );
 }
 
 /// Records the series of one inbox.

@@ -1,16 +1,17 @@
 //! Exactly-once processing for consumers of a message broker.
 //!
-//! A consumer inserts each message into an inbox table, in the same transaction as the message's
-//! work. The table refuses duplicates, so the work is committed once, however often the message is
-//! delivered. Acknowledge a message only after the commit.
+//! A consumer inserts each message into an inbox table, in the same transaction as the work that
+//! the message causes. The insert detects duplicates, so the work is committed only once, however
+//! often the message is delivered. Acknowledge a message only after its transaction has committed.
 //!
-//! | to | use |
+//! | Task | Use |
 //! | --- | --- |
-//! | process a message or a batch | [`Inbox::process`], [`Inbox::process_batch`] |
-//! | keep your own transaction | [`Inbox::claim`], [`commit()`] |
-//! | consume from RabbitMQ, Kafka or NATS | [`broker`] |
+//! | Process one message, or a batch of messages | [`Inbox::process`], [`Inbox::process_batch`] |
+//! | Record a message in a transaction that your code has begun | [`Inbox::claim`], [`commit()`] |
+//! | Consume messages from RabbitMQ, Kafka or NATS | [`broker`] |
 //!
-//! Everything works on an ordinary table with a unique key, too.
+//! The inbox does not have to be managed by inboxd. Everything in this module also works with an
+//! ordinary table that has a unique key.
 
 #![warn(missing_debug_implementations, unnameable_types)]
 

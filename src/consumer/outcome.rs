@@ -1,12 +1,15 @@
 //! The results of a message that did not fail: it is new, or it is a duplicate.
 
-/// The result of inserting a message into the inbox: the message is new or a duplicate.
+/// Whether a message is new or a duplicate, as returned by [`Inbox::claim`](super::Inbox::claim)
+/// after it has tried to insert the message into the inbox.
 #[must_use = "a duplicate must not be processed"]
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum Claim {
-    /// The message is new and is now recorded. Do its work in the same transaction, and commit.
+    /// The message is new, and its inbox row has been inserted. Do the message's work in the same
+    /// transaction, and then commit.
     New,
-    /// The message was processed before, or occurs earlier in the same batch. Acknowledge it.
+    /// The message has already been processed, or it also occurs earlier in the same batch. Skip
+    /// its work, and acknowledge it.
     Duplicate,
 }
 
@@ -20,11 +23,13 @@ impl Claim {
     }
 }
 
-/// Whether a message was processed or skipped as a duplicate. Acknowledge it in both cases.
+/// Whether a message was processed or was skipped as a duplicate. In both cases, acknowledge the
+/// message.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Outcome<T> {
-    /// The handler's work is committed. The value is the handler's result.
+    /// The handler has run, and its work is committed. Contains the value that the handler
+    /// returned.
     Processed(T),
-    /// The message was processed before. The handler did not run.
+    /// The message had already been processed, so the handler did not run for it.
     Duplicate,
 }

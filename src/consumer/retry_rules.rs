@@ -13,11 +13,14 @@
 
 use super::kind::ErrorKind;
 
-/// What to do with a delivery that was not processed. Each variant lists its kinds of errors.
+/// What your code should do with a message after an error, as returned by
+/// [`Error::disposition`](super::Error::disposition).
+///
+/// Each variant lists the kinds of error that lead to it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 pub enum Disposition {
-    /// Let the broker redeliver the message after a pause.
+    /// Do not acknowledge the message, and let the broker redeliver it after a delay.
     ///
     /// - [`ErrorKind::Handler`]
     /// - [`ErrorKind::Database`]
@@ -28,11 +31,12 @@ pub enum Disposition {
     /// - [`ErrorKind::Postponed`]
     /// - [`ErrorKind::CommitUnknown`]
     Retry,
-    /// Dead-letter the message, because no later delivery can succeed.
+    /// Move the message to a dead-letter queue, because no later delivery can succeed.
     ///
     /// - [`ErrorKind::Rejected`]
     Reject,
-    /// Keep the message and stop consuming for a while. The message is probably not at fault.
+    /// Keep the message without acknowledging it, and stop consuming for a while. The message
+    /// itself is probably not the cause of the error.
     ///
     /// - [`ErrorKind::Blocked`]
     /// - [`ErrorKind::NoPartition`]

@@ -33,20 +33,27 @@ const COMMIT: &str = "select; commit and chain";
 /// A connection that does not answer ROLLBACK in this time is closed.
 const ROLLBACK_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// The transaction in which a handler works. Use it as a connection:
-/// `query.execute(&mut *transaction)`, or pass `&mut transaction` as a `&mut PgConnection`.
+/// The database transaction in which a handler does its work.
 ///
-/// It is committed after the handler returned `Ok`, and rolled back in every other case. Work on
-/// any other connection is not part of it, and can happen twice.
+/// It dereferences to a `PgConnection`. Run a query with `query.execute(&mut *transaction)`, or
+/// pass `&mut transaction` to a function that takes a `&mut PgConnection`.
+///
+/// The library commits the transaction after the handler has returned `Ok`, and rolls it back in
+/// every other case. Work on any other connection is not part of this transaction, and can
+/// therefore happen twice.
 #[derive(Debug)]
 pub struct HandlerTransaction(OwnedMutexGuard<PoolConnection<Postgres>>);
 
 impl HandlerTransaction {
-    /// Runs a handler without an inbox, and commits if it returns `Ok`. This is for unit tests:
+    /// Runs a handler in a new transaction, without recording a message in an inbox. If the handler
+    /// returns `Ok`, this function commits the transaction and returns the handler's value.
+    ///
+    /// Use it in unit tests:
     /// `HandlerTransaction::run(&pool, |transaction| handle(transaction, delivery)).await`.
     ///
     /// # Errors
-    /// Fails with the error that a consumer would see, so a test can check [`Error::kind`].
+    /// Returns an error if the handler fails, or if the transaction cannot be begun or committed.
+    /// It is the same error that a consumer would see, so a test can check [`Error::kind`].
     pub async fn run<T, E, F>(pool: &PgPool, handler: impl FnOnce(Self) -> F) -> Result<T, Error>
     where
         F: Future<Output = Result<T, E>>,
@@ -85,7 +92,7 @@ impl SharedConnection {
             Ok(connection) => Ok(HandlerTransaction(connection)),
             Err(_) => Err(Error::new(
                 ErrorKind::RolledBack,
-                "the transaction was kept",
+                "a handler has returned, but its HandlerTransaction has not been dropped",
             )),
         }
     }
@@ -259,11 +266,14 @@ async fn roll_back(connection: &mut PgConnection) -> sqlx::Result<()> {
     Ok(())
 }
 
-/// Commits a transaction from `pool.begin()`, and fails if the server rolls it back instead.
+/// Commits a transaction that was begun with `pool.begin()`, and returns an error if the server
+/// rolls the transaction back instead.
 ///
-/// If a statement failed and its error was ignored, the server answers COMMIT with ROLLBACK, and
-/// sqlx's own `commit` reports success. A savepoint, or a transaction that borrows its connection,
-/// is for its owner to commit, and does not compile here:
+/// Use this function instead of sqlx's own `commit`. If a statement has failed and its error was
+/// ignored, PostgreSQL answers COMMIT with ROLLBACK, but sqlx still reports success.
+///
+/// You cannot pass a savepoint, or a transaction that borrows its connection, because committing is
+/// the responsibility of the code that owns the connection. Such a call does not compile:
 /// ```compile_fail,E0597
 /// # async fn example(mut outer: sqlx::PgTransaction<'static>) -> anyhow::Result<()> {
 /// inboxd::consumer::commit(sqlx::Acquire::begin(&mut outer).await?).await?;
@@ -271,7 +281,8 @@ async fn roll_back(connection: &mut PgConnection) -> sqlx::Result<()> {
 /// ```
 ///
 /// # Errors
-/// Fails if the work was not committed or the outcome is unknown. Do not acknowledge the message.
+/// Returns an error if the transaction was not committed, or if its outcome is unknown
+/// ([`ErrorKind::CommitUnknown`]). In both cases, do not acknowledge the message.
 pub async fn commit(mut transaction: Transaction<'static, Postgres>) -> Result<(), Error> {
     send_commit(&mut transaction, COMMIT.to_owned()).await
 }

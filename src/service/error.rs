@@ -71,7 +71,8 @@ impl Error {
     }
 
     pub(crate) fn bug(cause: impl fmt::Display) -> Self {
-        Self::new(ErrorKind::Bug, cause.to_string()).with_hint("Report this bug")
+        Self::new(ErrorKind::Bug, cause.to_string())
+            .with_hint("This is a bug in inboxd. Please report it")
     }
 
     pub(crate) fn not_found(message: impl Into<String>) -> Self {
@@ -86,7 +87,7 @@ impl Error {
     pub(crate) fn no_answer(within: Duration) -> Self {
         Self::new(
             ErrorKind::Unreachable,
-            format!("no answer within {} s", within.as_secs()),
+            format!("no answer from the database within {} s", within.as_secs()),
         )
     }
 
@@ -174,7 +175,7 @@ impl From<sqlx::Error> for Error {
             // sqlx's own message would leak a character of the password, so it is replaced.
             sqlx::Error::Configuration(_) => Self::new(
                 ErrorKind::Refused,
-                "the driver cannot use the password or the client key",
+                "the database driver cannot use the password or the TLS client key",
             ),
             // The server has sent no error, so this counts as a failure of the connection.
             other => Self::new(ErrorKind::Unreachable, other.to_string()),

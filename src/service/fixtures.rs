@@ -174,7 +174,7 @@ impl Facts {
         plan::plan(&self.inbox(), self.conditions)
     }
 
-    /// The steps that are due, such as `create 25, open the next days`.
+    /// The steps that are due, such as `create 25, open the upcoming partitions`.
     pub(crate) fn plan(&self) -> String {
         brief(self.steps())
     }

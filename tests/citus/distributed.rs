@@ -82,7 +82,7 @@ async fn the_commands_work_on_a_distributed_inbox() {
     cluster.ok(&["unmanage"]).await;
     let adopt = ["adopt", "--yes", "--inbox=tenant_inbox"];
     let without_retention = cluster.inboxd(&adopt).without_test_defaults().run().await;
-    assert!(format!("{without_retention:?}").contains("it has rows, and no retention"));
+    assert!(format!("{without_retention:?}").contains("table has rows, and no retention"));
     cluster.ok(&adopt).await;
     assert_eq!(cluster.problems().await, [""; 0]);
 }

@@ -16,7 +16,7 @@ async fn a_local_inbox_shares_a_transaction_with_a_distributed_table_which_adopt
         .run()
         .await;
     assert_ne!(refusal.code, Some(0));
-    assert!(format!("{refusal:?}").contains("Citus distributes it"));
+    assert!(format!("{refusal:?}").contains("Citus distributes the table"));
 
     cluster.ok(&["init"]).await;
     let delivery = format!("{}; insert into orders values (1), (2), (3)", insert(1));

@@ -22,4 +22,5 @@ mod redis;
 mod snippets;
 #[path = "../behaviour/support/mod.rs"]
 mod support;
+mod terminal;
 mod tls;

@@ -47,7 +47,7 @@ class Archive(DeploymentTest):
         self.wait_for_work(postgres, consumer)
         dry_run, adopt, serve = commands_of_the_readme()
 
-        self.assertIn("is ready to be adopted.", self.complete(dry_run, environment))
+        self.assertIn("allows its conversion", self.complete(dry_run, environment))
         self.assertEqual(postgres.sql(IS_PARTITIONED), "f")
         self.complete(adopt, environment)
         self.assertEqual(postgres.sql(IS_PARTITIONED), "t")

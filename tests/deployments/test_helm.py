@@ -102,7 +102,7 @@ class Helm(DeploymentTest):
         objects = self.render("--set=secret=", f"--set-json=databases={json.dumps(databases)}")
         service, _ = self.install(objects, {"one": {"DATABASE_URL": servers[0].create_roles()},
                                             "two": {"uri": servers[1].create_roles()}})
-        service.wait_for(lambda: "No problem in 2 databases" in service.request("/")[1])
+        service.wait_for(lambda: "No problems in 2 databases" in service.request("/")[1])
         for postgres in servers:
             self.assert_deduplicates(postgres)
 

@@ -1,4 +1,4 @@
-# For the first use, with a registry that your cluster can pull from:
+# To install inboxd for the first time, using a registry that your cluster can pull from:
 #   docker build --file deploy/Dockerfile --tag registry.example.org/inboxd:first --push .
 #   kubectl create secret generic inboxd \
 #     --from-literal=DATABASE_URL=postgres://inboxd:password@host/orders \
@@ -6,48 +6,55 @@
 #   helm install inboxd deploy/helm/inboxd \
 #     --set image.repository=registry.example.org/inboxd,image.tag=first
 
-# An existing Secret. Each of its keys becomes an environment variable. Without a token, only
-# `kubectl port-forward` reaches the page. With `databases` it is optional, and has only tokens.
+# The name of an existing Secret. Each of its keys becomes an environment variable. If you configure
+# no token, the web UI is reachable only through `kubectl port-forward`. If you set `databases`,
+# this Secret is optional, and should contain only tokens.
 secret: inboxd
-# If set, only this key of the Secret is used, as the URL. For CloudNativePG it is `uri`. It is
-# mounted as a file, so a rotated password needs no restart, which a variable does.
+# The key of the Secret that contains the database URL, such as `uri` for CloudNativePG. If you set
+# this, the other keys are ignored. The URL is mounted as a file, so a rotated password takes effect
+# without the restart that an environment variable would need.
 secretKey: ""
 
-# Several databases, in place of DATABASE_URL. Each URL is a key of an existing Secret:
+# To manage several databases, list them here instead of setting DATABASE_URL. Each entry names an
+# existing Secret, and the key that contains the database URL:
 #   - { name: shard_01, secret: shard-01-app, secretKey: uri }
-# They are mounted as files too. A missing Secret fails only its own database.
+# These URLs are also mounted as files. If a Secret is missing, only its own database is affected.
 databases: []
 
-# Any setting of deploy/inboxd.toml.
+# The contents of the configuration file, in TOML. deploy/inboxd.toml describes all settings.
 config: ""
 
 image:
-  # The chart of a release names its image. For this folder, name your own as above.
+  # A released chart already refers to its image. If you install the chart from the source tree,
+  # build your own image and set its name here, as shown at the top of this file.
   repository: inboxd
-  # The chart's appVersion if empty.
+  # If empty, the chart's appVersion is used.
   tag: ""
   pullPolicy: IfNotPresent
   pullSecrets: []
 
-# One is enough: if it is away, inserts go on. With more, one at a time does the work. An
-# update replaces them one by one, and adds none.
+# The number of inboxd instances. One is enough, because inserts continue while inboxd is
+# unavailable. If there are several, only one at a time performs maintenance. A rolling update
+# replaces the pods one by one, without starting an additional pod.
 replicas: 1
 
-# The Job that runs `inboxd init` after each installation and upgrade. Disable it if a DBA does so.
-# With `databases`, the service runs as `inboxd serve --init` instead.
+# The Job that runs `inboxd init` after each installation and upgrade. Disable it if a DBA runs that
+# command. If you set `databases`, there is no Job, and the service runs as `inboxd serve --init`.
 init:
   enabled: true
-  # These outrank podAnnotations, for example to keep the proxy of a service mesh out of the Job.
+  # Annotations for the Job's pod, which override the top-level podAnnotations. Use them, for
+  # example, to keep the proxy of a service mesh out of the Job.
   podAnnotations: {}
 
-# For all objects.
+# Labels and annotations that are added to all Kubernetes objects of this chart.
 commonLabels: {}
 commonAnnotations: {}
 
-# inboxd does not use the Kubernetes API. The account is for a cloud's workload identity.
+# inboxd does not use the Kubernetes API. The service account exists so that you can use your cloud
+# provider's workload identity.
 serviceAccount:
   create: true
-  # If empty, the name of the Deployment, or `default` if the account is not created.
+  # If empty, the name of the Deployment is used, or `default` if `create` is false.
   name: ""
   annotations: {}
   automountToken: false
@@ -57,35 +64,38 @@ service:
   port: 8087
   annotations: {}
 
-# The page needs a token. /metrics and /healthz are open, and show the names of the inboxes.
+# Through the Ingress, the web UI requires a token. /metrics and /healthz require no token, and
+# reveal the names of the inboxes.
 ingress:
   enabled: false
   host: ""
   className: ""
   annotations: {}
-  # Such as [{ hosts: [inboxd.example.org], secretName: inboxd-tls }]
+  # For example: [{ hosts: [inboxd.example.org], secretName: inboxd-tls }]
   tls: []
 
-# For the Prometheus operator, which may look for a label such as `release: prometheus`.
+# A ServiceMonitor for the Prometheus Operator. Your Prometheus may select it only if it has a label
+# such as `release: prometheus`.
 serviceMonitor:
   enabled: false
   labels: {}
 
-# The alerts of deploy/alerts.yml. They select the metrics of this service by the labels
-# `namespace` and `job`, as the ServiceMonitor sets them.
+# A PrometheusRule with the alerts of deploy/alerts.yml. The alerts select the metrics of this
+# service by the labels `namespace` and `job`, which the ServiceMonitor sets.
 prometheusRule:
   enabled: false
   labels: {}
 
 # Everything below applies to the pods of the service and of the Job.
 
-# Arguments that both `inboxd serve` and `inboxd init` take, such as [--json]
+# Additional arguments, such as [--json]. Both `inboxd serve` and `inboxd init` must accept them.
 extraArgs: []
 extraEnv: []
 extraEnvFrom: []
 extraVolumes: []
 extraVolumeMounts: []
-# Containers such as a database proxy. They start first and end last, which needs Kubernetes 1.29.
+# Additional containers, such as a database proxy. They start before inboxd and stop after it, which
+# requires Kubernetes 1.29 or later.
 sidecars: []
 
 resources:
@@ -102,7 +112,7 @@ priorityClassName: ""
 
 podSecurityContext:
   runAsNonRoot: true
-  # The user "nonroot" of the image. On OpenShift, set it to null.
+  # The id of the image's user "nonroot". On OpenShift, set this to null.
   runAsUser: 65532
   seccompProfile: { type: RuntimeDefault }
 

@@ -18,7 +18,8 @@ pub(super) fn admit<R>(settings: &Settings, received: Received<R>) -> Arrival<R>
     let mut arrival = to_arrival(settings, received);
     if let DeliveryLimit::Reached = arrival.received.limit {
         // This is final even during a pause, because the broker is about to drop the message.
-        let reason = "the broker has delivered it too often; it may crash the process";
+        let reason = "the message has been redelivered so often that it is close to the \
+            queue's delivery limit; processing it may be crashing the consumer's process";
         arrival.message = Err(Error::new(ErrorKind::Rejected, Failure::reject(reason)));
     }
     arrival

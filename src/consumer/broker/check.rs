@@ -77,8 +77,9 @@ async fn check_at_start(settings: &mut Settings) -> Result<(), Error> {
         Ok(Protection::Unchecked) => {
             tracing::warn!(
                 inbox = %settings.inbox.target.name,
-                "the database has no schema inboxd, so nothing checks that only one service uses \
-                 this inbox; a second one would skip the messages of the first"
+                "the database has no schema inboxd, so the consumer cannot check that only one \
+                 service uses this inbox; a second service would skip the messages of the first as \
+                 duplicates, so give each service its own inbox"
             );
             Ok(())
         }

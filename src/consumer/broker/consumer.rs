@@ -27,26 +27,36 @@ use crate::consumer::{
     backoff::{Backoff, LONGEST_WAIT},
 };
 
-/// Processes the messages of a broker. [The module](super) has an example and the rules.
-#[must_use = "a consumer does nothing until it runs"]
+/// Receives messages from a broker, and runs a handler for each message that is not a duplicate.
+///
+/// [The module documentation](super) has an example, and explains how failures are handled.
+#[must_use = "a consumer does nothing until you call `run`"]
 pub struct Consumer {
     settings: Settings,
     health: Health,
 }
 
 impl Consumer {
-    /// Creates a consumer with default settings. Replicas that share their work have the same name.
-    /// Services that must each process a message have different names.
+    /// Creates a consumer with default settings. It records messages in `inbox`, takes its database
+    /// connections from `pool`, and finds the id of each message with `id_source`.
     ///
-    /// If the inbox's key has a column `consumer`, as in `primary key (consumer, message_id)`, the
-    /// name is stored there, and any number of services can share the inbox. Do not change the name
-    /// then, or old messages count as new.
+    /// Give all instances of one service the same `name`. Give different names to services that
+    /// must each process the same message. Whether such services can share an inbox depends on the
+    /// inbox's message key, the columns that identify a message.
     ///
-    /// Otherwise the inbox serves one name, and each further service needs an inbox of its own. The
-    /// first name is registered in the schema `inboxd`, and another is refused at its start. Every
-    /// role that may insert into the inbox can register. **If inboxd has not set up the database,
-    /// nothing is checked, and a second service skips the messages of the first.** The start logs
-    /// a warning then.
+    /// If the message key includes a column `consumer`, as in `primary key (consumer, message_id)`,
+    /// the name is stored in that column, and any number of services can share the inbox. In that
+    /// case, do not change the name, because messages that were already processed would then count
+    /// as new.
+    ///
+    /// If the message key has no such column, each service needs its own inbox. The first consumer
+    /// registers its name in the table `inboxd.consumers`, and [`Consumer::run`] returns an error
+    /// for a consumer with another name. Any role that may insert into the inbox can register a
+    /// name.
+    ///
+    /// **If the database has no schema `inboxd`, names are not checked, so a second service on the
+    /// same inbox skips the messages of the first.** In that case, the consumer logs a warning when
+    /// it starts.
     pub fn new(name: impl Into<String>, inbox: Inbox, pool: PgPool, id_source: IdSource) -> Self {
         Self {
             settings: Settings::new(name.into(), inbox, pool, id_source),
@@ -54,22 +64,27 @@ impl Consumer {
         }
     }
 
-    /// Stores the consumer's name in this column of the inbox's key, in place of `consumer`.
+    /// Sets the column of the inbox's message key in which the consumer's name is stored. The
+    /// default is the column `consumer`, if the message key includes it.
     pub fn with_name_column(mut self, column: impl Into<String>) -> Self {
         self.settings.name_column = Some(column.into());
         self
     }
 
-    /// Processes messages with the same key in the broker's order, even across retries. Other keys
-    /// are not held up, and messages for which `key` returns `None` are not ordered. Once a message
-    /// is dead-lettered, the next message with its key is processed.
+    /// Sets the function that returns a message's *ordering key*, such as a customer id.
     ///
-    /// `key` is called once for each delivery. If it panics, that delivery never reaches the
+    /// Messages with the same ordering key are processed in the order in which the broker delivers
+    /// them, even across retries. They do not delay messages with other keys. Messages for which
+    /// `key` returns `None` are processed in any order. When a message has been dead-lettered, the
+    /// consumer continues with the next message that has the same key.
+    ///
+    /// `key` is called once for each delivery. If `key` panics, the delivery is never passed to the
     /// handler, because its place in the order is unknown.
     ///
-    /// The default is [`Delivery::key`], so Kafka needs no setting. `RabbitSource` and `NatsSource`
-    /// describe how to keep the order when several processes consume. On RabbitMQ, the queue must
-    /// have no delivery limit: see `RabbitSource::without_delivery_limit`.
+    /// The default ordering key is [`Delivery::key`], so Kafka records are ordered without this
+    /// method. The documentation of `RabbitSource` and `NatsSource` explains how to keep the order
+    /// when several processes consume the same messages. On RabbitMQ, the queue must have no
+    /// delivery limit (see `RabbitSource::without_delivery_limit`).
     ///
     /// ```no_run
     /// # fn example(consumer: inboxd::consumer::broker::Consumer) {
@@ -85,13 +100,18 @@ impl Consumer {
         self
     }
 
-    /// Sets a column of the inbox row, such as a part of a composite key, to text or bytes. `None`
-    /// is null. The column is checked at the start.
+    /// Sets the function that provides the value of an additional column of the inbox, such as one
+    /// column of a composite message key.
     ///
-    /// `value` is called when a message arrives, and again before each attempt until it succeeds.
-    /// If it fails at an attempt, the message is dead-lettered, unless
-    /// [every message fails](super#if-every-message-fails). It can return
-    /// [`Failure::reject`](crate::consumer::Failure::reject), which is final even then.
+    /// `value` returns `Ok(Some(…))` with text or bytes, or `Ok(None)` for null. The consumer
+    /// checks the column when it starts, and [`Consumer::run`] returns an error if the column does
+    /// not match the inbox.
+    ///
+    /// `value` is called when a message arrives. If it fails, it is called again before the first
+    /// attempt. If that call fails too, the message is dead-lettered, unless the consumer is
+    /// [paused](super#if-every-message-fails). During a pause, `value` is called again before each
+    /// retry until it succeeds. To dead-letter the message even during a pause, return
+    /// [`Failure::reject`](crate::consumer::Failure::reject) from `value`.
     ///
     /// ```no_run
     /// # fn example(consumer: inboxd::consumer::broker::Consumer) {
@@ -110,110 +130,134 @@ impl Consumer {
         self
     }
 
-    /// Processes up to `size` messages in one transaction, and waits at most `wait` for a batch to
-    /// fill. The size is at most [`Inbox::MAX_BATCH`]. The default is no batches.
+    /// Makes the consumer process up to `size` messages in one transaction. It waits at most `wait`
+    /// for a batch to fill. `size` is limited to the range from 1 to [`Inbox::MAX_BATCH`]. By
+    /// default, each message has its own transaction.
     ///
-    /// The handler still runs once per message. If it fails, the batch is rolled back and the
-    /// failed message is retried separately. A failure within a batch does not use up an attempt.
+    /// The handler still runs once for each message. If the handler fails, the whole batch is
+    /// rolled back, and the failed message is retried separately from the others. A failure within
+    /// a batch does not use up an attempt.
     ///
-    /// Batches that update the same rows can deadlock, which costs time. To avoid that, pass the
-    /// key of those rows to [`Consumer::ordered_by`], or use a concurrency of 1.
+    /// Concurrent batches that update the same rows can deadlock, which reduces throughput. To
+    /// avoid deadlocks, use the key of those rows as the ordering key in [`Consumer::ordered_by`],
+    /// or set the concurrency to 1.
     pub fn with_batches(mut self, size: usize, wait: Duration) -> Self {
         self.settings.batch_size = size.clamp(1, Inbox::MAX_BATCH);
         self.settings.batch_wait = wait.min(LONGEST_WAIT);
         self
     }
 
-    /// Sets how many transactions run at once, up to the size of the pool. The default is half of
-    /// the pool and at most 10, which leaves a second connection for each handler.
+    /// Sets the maximum number of transactions that run at the same time. The value is limited to
+    /// the range from 1 to the pool's maximum number of connections.
+    ///
+    /// The default is half of the pool's connections, but at most 10. That leaves a second
+    /// connection for each handler.
     pub fn with_concurrency(mut self, concurrency: usize) -> Self {
         let connections = self.settings.pool.options().get_max_connections() as usize;
         self.settings.concurrency = concurrency.min(connections).max(1);
         self
     }
 
-    /// Sets how many messages the consumer keeps in memory at most. The default is 1,000.
+    /// Sets the *prefetch*, the maximum number of messages that the consumer keeps in memory. The
+    /// default is 1,000 messages.
     ///
-    /// Messages that wait for a retry count too, as do those queued behind them. If they reach the
-    /// limit, all keys wait. Lower the limit if several processes share slow work.
+    /// Messages that are waiting for a retry count towards the prefetch, and so do later messages
+    /// with the same ordering key. If waiting messages fill the prefetch, the consumer receives no
+    /// new messages, whatever their ordering key. Lower the prefetch if several processes share
+    /// messages that are slow to process.
     pub fn with_prefetch(mut self, messages: usize) -> Self {
         self.settings.demand.prefetch = messages.max(1);
         self
     }
 
-    /// Limits the prefetch by the size of the payloads too. The default is 64 MiB. The broker's
-    /// client can buffer about as much again.
+    /// Limits the total size, in bytes, of the payloads that the consumer keeps in memory. This
+    /// limit applies in addition to [`Consumer::with_prefetch`]. The default is 64 MiB. The
+    /// broker's client library can buffer about the same amount in addition.
     pub fn with_prefetch_bytes(mut self, bytes: usize) -> Self {
         self.settings.demand.prefetch_bytes = bytes.max(1);
         self
     }
 
-    /// How often a handler may fail before its message is dead-lettered. The default is 8, which
-    /// takes about 20 seconds. No attempts are used up while
-    /// [every message fails](super#if-every-message-fails).
+    /// Sets how many times the handler may fail for a message before that message is dead-lettered.
+    /// The default is 8 attempts, which take about 20 seconds with the default backoff. Failures
+    /// use up no attempts while the consumer is [paused](super#if-every-message-fails).
     ///
-    /// A message may itself crash its database session. If it loses its connection 8 times in a row
-    /// while the database answers other connections, further losses count as failures.
+    /// A lost database connection normally uses up no attempt, but a message can itself crash its
+    /// database session. If a message loses its connection 8 times in a row while the database
+    /// responds on other connections, each further loss therefore uses up an attempt.
     pub fn with_attempts(mut self, attempts: u32) -> Self {
         self.settings.retry.attempts = attempts.max(1);
         self
     }
 
-    /// Dead-letters a message that has been [blocked](crate::consumer::ErrorKind::Blocked) for this
-    /// long while others were processed, such as one whose statement always times out. The default
-    /// is 10 minutes, because RabbitMQ takes a message back after 30, which starts the count again.
-    /// Outages that stop all messages, pauses of the consumer, lock waits and deadlocks never
-    /// count.
+    /// Sets how long a message may keep failing with an error that looks like an outage, while
+    /// other messages are processed. After that time, the message is dead-lettered. An example is a
+    /// message whose statement always times out (see
+    /// [`ErrorKind::Blocked`](crate::consumer::ErrorKind::Blocked)).
+    ///
+    /// The default is 10 minutes. It is well below 30 minutes, because RabbitMQ redelivers a
+    /// message that has not been acknowledged for that long, and a redelivery restarts the timer.
+    ///
+    /// Time does not count towards this limit during an outage that affects all messages, or while
+    /// the consumer is paused. Lock waits and deadlocks never count towards it either.
     pub fn with_patience(mut self, patience: Duration) -> Self {
         self.settings.retry.patience = patience;
         self
     }
 
-    /// Sets the pause before a retry. It doubles from `first` up to `longest`, and is shortened at
-    /// random by up to half. The default is 200 ms to 10 seconds. A consumer whose messages all
-    /// fail pauses in the same way.
+    /// Sets the delay before a retry. The delay starts at `first`, and doubles with each retry
+    /// until it reaches `longest`. Each delay is shortened at random by up to half. The defaults
+    /// are 200 milliseconds and 10 seconds.
+    ///
+    /// While the consumer is [paused](super#if-every-message-fails), the same delays apply between
+    /// its rounds of retries.
     pub fn with_backoff(mut self, first: Duration, longest: Duration) -> Self {
         self.settings.retry.backoff = Backoff { first, longest };
         self
     }
 
     /// Sets how many different messages must fail in a row before the consumer
-    /// [pauses](super#if-every-message-fails). The default is `Some(10)`. It is also the number of
-    /// messages that can be dead-lettered in quick succession while no handler commits.
+    /// [pauses](super#if-every-message-fails). The default is `Some(10)`. The same number limits
+    /// how many messages can be dead-lettered in quick succession while no handler commits.
     ///
-    /// `None` turns the pause off. A queue that holds only bad messages is then dead-lettered
-    /// completely, but so are good messages during an outage of a service that the handler needs.
-    /// To prevent that, return [`Failure::retry_after`](crate::consumer::Failure::retry_after).
-    /// Outages of the database never use up attempts, whatever this setting is.
+    /// `None` turns the pause off. If a queue contains only bad messages, all of them are then
+    /// dead-lettered. However, good messages are also dead-lettered during an outage of a service
+    /// that the handler needs. To prevent that, return
+    /// [`Failure::retry_after`](crate::consumer::Failure::retry_after) while that service is down.
+    /// Database outages never use up attempts, regardless of this setting.
     pub fn with_pause_threshold(mut self, failures: Option<usize>) -> Self {
         self.settings.pause_threshold = failures.map(|failures| failures.max(1));
         self
     }
 
-    /// Sets the time limit for one transaction, including its handlers. The default is 5 minutes.
+    /// Sets the time limit for one transaction, including the handlers of all its messages. A
+    /// handler that is still running at the limit is cancelled, and counts as failed. The default
+    /// is 5 minutes.
     ///
-    /// If a statement is still running 5 seconds after the limit, the connection is closed. That
-    /// counts as a [lost connection](Consumer::with_attempts), not as a failure of the handler.
+    /// If an SQL statement is still running 5 seconds after the limit, the consumer closes the
+    /// connection. That counts as a [lost connection](Consumer::with_attempts), and not as a
+    /// failure of the handler.
     pub fn with_timeout(mut self, timeout: Duration) -> Self {
         self.settings.timeout = timeout;
         self
     }
 
-    /// Sets how long transactions may take to finish at shutdown. The default is 20 seconds,
-    /// because Kubernetes kills a pod after 30.
+    /// Sets how long transactions in progress may take to finish at shutdown. The default is 20
+    /// seconds, because Kubernetes by default kills a pod after 30 seconds.
     ///
-    /// After that time, transactions in progress are rolled back, and the broker delivers their
-    /// messages again. [`Consumer::run`] logs a warning and still returns `Ok`.
+    /// When that time has passed, the unfinished transactions are rolled back, and the broker
+    /// redelivers their messages. [`Consumer::run`] logs a warning, and still returns `Ok`.
     pub fn with_shutdown_timeout(mut self, timeout: Duration) -> Self {
         self.settings.shutdown_timeout = timeout;
         self
     }
 
-    /// Calls `hook` with the span of each attempt at a message, before the span is entered.
+    /// Sets a function that is called with the tracing span of each attempt to process a message.
+    /// `hook` is called before the span is entered.
     ///
-    /// The handler runs in that span, which is named `process`. It has OpenTelemetry's messaging
-    /// fields and the header `traceparent`. With `tracing-opentelemetry`, this hook continues the
-    /// producer's trace:
+    /// The handler runs in that span, which is named `process`. The span has OpenTelemetry's
+    /// messaging fields, and a field with the message's `traceparent` header. With
+    /// `tracing-opentelemetry`, the following hook continues the producer's trace:
     ///
     /// ```text
     /// consumer.with_span_hook(|span, delivery| {
@@ -230,26 +274,38 @@ impl Consumer {
         self
     }
 
-    /// A handle that reports whether this consumer is working or paused.
+    /// Returns a handle that reports whether this consumer is working or paused. Call this method
+    /// before [`Consumer::run`], which takes ownership of the consumer.
     #[must_use]
     pub fn health(&self) -> Health {
         self.health.clone()
     }
 
-    /// Processes messages until `shutdown` completes or the source ends. Transactions in progress
-    /// then have time to finish, and all other messages are handed back to the broker.
+    /// Processes messages from `source` until the future `shutdown` completes or the source ends.
+    /// At shutdown, transactions in progress have [a limited time](Consumer::with_shutdown_timeout)
+    /// to finish, and all other unacknowledged messages are returned to the broker.
     ///
-    /// The handler is an `async fn` or a closure. It is cloned for each message, so it should
-    /// borrow shared state or own an `Arc` of it. Its error is any error type or `anyhow::Error`. A
-    /// closure that uses `?` must name that type, as `anyhow::Ok(())` or `Ok::<_, MyError>(())` do.
+    /// `handler` is an `async fn` or a closure that takes a [`HandlerTransaction`] and a
+    /// [`Delivery`], and returns `Result<(), E>`. `E` can be any error type that converts into
+    /// [`BoxError`], including `anyhow::Error`. A closure that uses `?` must name its error type,
+    /// for example by ending with `anyhow::Ok(())` or `Ok::<_, MyError>(())`.
     ///
-    /// All handlers share the task that awaits this method, so they must not block.
+    /// The handler is cloned for each message, so it should borrow any shared state, or hold it in
+    /// an `Arc`.
+    ///
+    /// All calls of the handler run in the task that awaits this method, so the handler must not
+    /// block the thread.
     ///
     /// # Errors
-    /// Fails if retrying cannot help: a password is wrong, the queue or dead-letter queue does not
-    /// exist, the columns do not match the inbox, the inbox is missing at startup or belongs to
-    /// another consumer, an ordered queue may have a delivery limit, or the broker's client cannot
-    /// parse a message or has died.
+    /// Returns an error only if retrying cannot help, as in these cases:
+    ///
+    /// - A password is wrong.
+    /// - The queue or the dead-letter queue does not exist.
+    /// - The inbox does not exist when the consumer starts.
+    /// - The consumer's columns do not match the inbox.
+    /// - A consumer with another name is registered for the inbox.
+    /// - The consumer uses [`Consumer::ordered_by`] on a queue that may have a delivery limit.
+    /// - The broker's client library cannot parse a message, or has stopped working.
     pub async fn run<S, F, E>(
         mut self,
         mut source: S,
@@ -270,7 +326,11 @@ impl Consumer {
             shutdown.await;
             stopping.cancel();
             sleep(shutdown_timeout).await;
-            tracing::warn!("the shutdown took too long; transactions in progress are rolled back");
+            tracing::warn!(
+                "the shutdown exceeded its time limit of {shutdown_timeout:?}, so transactions in \
+                 progress are rolled back and the broker will redeliver their messages; you can \
+                 raise the limit with Consumer::with_shutdown_timeout"
+            );
         };
 
         let result = tokio::select! {
@@ -279,7 +339,7 @@ impl Consumer {
         };
 
         if timeout(ANSWER_TIMEOUT, source.close()).await.is_err() {
-            tracing::warn!("timed out while disconnecting from the broker");
+            tracing::warn!("disconnecting from the broker timed out after {ANSWER_TIMEOUT:?}");
         }
         result
     }

@@ -4,10 +4,13 @@
 use super::delivery::RawDelivery;
 use crate::consumer::{Error, MessageId};
 
-/// The header that says why a message was dead-lettered.
+/// The name of the dead-letter header that says why the message was dead-lettered. Its value is the
+/// text of the error, on one line and truncated to 1,000 bytes.
 pub const REASON_HEADER: &str = "inboxd-reason";
 
-/// The header with the id of a dead letter's message. It is missing if there is no valid id.
+/// The name of the dead-letter header that contains the id of the original message. The header is
+/// omitted if the message has no valid id, or if the id is longer than 1,000 bytes or contains a
+/// control character.
 pub const ID_HEADER: &str = "inboxd-id";
 
 const TOPIC: &str = "inboxd-topic";

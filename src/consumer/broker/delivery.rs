@@ -4,14 +4,14 @@ use chrono::{DateTime, Utc};
 
 use crate::consumer::MessageId;
 
-/// A message whose id has not been found yet. A [`Source`](super::Source) delivers it, and an
-/// [`IdSource`](super::IdSource) reads it. It has the fields and methods of a [`Delivery`].
+/// A message whose id has not yet been determined. It is a [`Delivery`] whose field `id` is `()`. A
+/// [`Source`](super::Source) produces it, and an [`IdSource`](super::IdSource) finds the id in it.
 pub type RawDelivery = Delivery<()>;
 
-/// A message as a handler gets it. It is the same type for every broker.
+/// A message as it is passed to a handler. The type is the same for every broker.
 ///
 /// # Examples
-/// A test that calls a handler directly builds one itself.
+/// A test that calls a handler directly can build its own delivery:
 /// ```
 /// use inboxd::consumer::{MessageId, broker::Delivery};
 ///
@@ -24,28 +24,35 @@ pub type RawDelivery = Delivery<()>;
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Delivery<Id = MessageId> {
-    /// The [`MessageId`] that the consumer's [`IdSource`](super::IdSource) has found.
+    /// The [`MessageId`] that the consumer's [`IdSource`](super::IdSource) found in the message.
     pub id: Id,
     /// The RabbitMQ routing key, the Kafka topic or the NATS subject.
     pub topic: String,
-    /// The Kafka record key, or else the key from [`ordered_by`](super::Consumer::ordered_by).
+    /// The key of the Kafka record. If the message has no such key, this is the ordering key from
+    /// [`Consumer::ordered_by`](super::Consumer::ordered_by), if there is one.
     pub key: Option<Vec<u8>>,
     /// The body of the message. It is empty for a Kafka tombstone.
     pub payload: Vec<u8>,
-    /// The headers of the message. [`Delivery::header`] looks one up as text.
+    /// The headers of the message, as pairs of a name and a value in bytes. Use
+    /// [`Delivery::header`] to read a header as text.
     pub headers: Vec<(String, Vec<u8>)>,
-    /// The broker's timestamp. RabbitMQ has one only if the producer has set it.
+    /// The timestamp that the broker reports for the message. On RabbitMQ, it is `None` unless the
+    /// producer has set it.
     pub timestamp: Option<DateTime<Utc>>,
-    /// The number of this attempt, from 1. It grows when the handler fails or postpones the
-    /// message, but not in an outage or while every message fails. It restarts at 1 if the broker
-    /// redelivers the message.
+    /// The number of this attempt to process the message, starting at 1. It increases when the
+    /// handler fails or postpones the message. It does not increase for a failure during a database
+    /// outage, or while the consumer is [paused](super#if-every-message-fails). It starts again at
+    /// 1 if the broker redelivers the message.
     pub attempt: u32,
-    /// The id from AMQP's `message-id` property or the `Nats-Msg-Id` header, if it is a valid id.
-    /// `None` for Kafka.
+    /// The id from the `message-id` property on RabbitMQ, or from the `Nats-Msg-Id` header on NATS.
+    /// It is `None` if that value is missing or is not a valid id, and always on Kafka.
     pub id_property: Option<MessageId>,
-    /// The place of the message in the broker's log: `kafka:TOPIC:PARTITION:OFFSET` or
-    /// `nats:STREAM@TIME:SEQUENCE`, where `TIME` is the Unix time in nanoseconds at which the
-    /// server stored the message. RabbitMQ has none.
+    /// The position of the message in the broker's log. Its format depends on the broker:
+    ///
+    /// - On Kafka, it is `kafka:TOPIC:PARTITION:OFFSET`.
+    /// - On NATS, it is `nats:STREAM@TIME:SEQUENCE`, where `TIME` is the Unix time in nanoseconds
+    ///   at which the server stored the message.
+    /// - On RabbitMQ, it is `None`.
     pub position: Option<String>,
 }
 
@@ -65,7 +72,7 @@ impl RawDelivery {
         }
     }
 
-    /// Gives the delivery its id, so that it can be passed to a handler.
+    /// Sets the id of the delivery, so that the delivery can be passed to a handler.
     #[must_use]
     pub fn with_id(self, id: MessageId) -> Delivery {
         self.replace_id(id)
@@ -80,8 +87,9 @@ impl<Id> Delivery<Id> {
         self
     }
 
-    /// Returns the last header with this name, or `None` if it is missing or not UTF-8. The name is
-    /// case-sensitive: `event-id` does not match `Event-Id`.
+    /// Returns the value of the last header that is named `name`, or `None` if there is no such
+    /// header or its value is not valid UTF-8. Header names are case-sensitive, so `event-id` does
+    /// not match `Event-Id`.
     #[must_use]
     pub fn header(&self, name: &str) -> Option<&str> {
         let (_, value) = self.headers.iter().rfind(|(header, _)| header == name)?;

@@ -209,7 +209,10 @@ impl<'a, R: Receipt> Dispatcher<'a, R> {
             self.health.resolve(Problem::PrefetchFull);
         } else if self.running == 0 {
             // A full prefetch is normal under load. It is a problem only if nothing is running.
-            let reason = "the prefetch is full of messages that wait for a retry";
+            let reason = "the consumer cannot receive new messages, because its prefetch is full \
+                of messages that are waiting for a retry. The prefetch is the limit on the \
+                messages that the consumer keeps in memory (see Consumer::with_prefetch and \
+                Consumer::with_prefetch_bytes)";
             self.health.report(Problem::PrefetchFull, reason);
         }
         if self.queue.is_empty() && self.queue.time_since_last_arrival() > GRACE {
@@ -236,6 +239,6 @@ async fn acknowledge<R: Receipt>(batch: Vec<Held<R>>) {
         results.into_iter().collect::<Result<(), _>>()
     };
     if let Err(error) = timeouts::await_broker(acks).await {
-        tracing::warn!(%error, "an ack failed, so the broker will redeliver the message");
+        tracing::warn!(%error, "could not acknowledge a message, so the broker will redeliver it");
     }
 }

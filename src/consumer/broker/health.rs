@@ -12,11 +12,12 @@ use crate::consumer::lock;
 /// A problem must last this long to change the status, so that a readiness probe does not flap.
 pub(super) const GRACE: Duration = Duration::from_secs(2);
 
-/// Reports the status of a consumer, for a readiness probe. It is cheap to clone.
+/// A handle that reports the status of a consumer, for example to a readiness probe. You obtain it
+/// from [`Consumer::health`](super::Consumer::health), and it is cheap to clone.
 ///
-/// Do not use it for a liveness probe that restarts the process. A restart ends the pause while
-/// [every message fails](super#if-every-message-fails), so each restart can dead-letter up to 10
-/// more messages.
+/// Do not use it for a liveness probe that restarts the process. When every message fails, the
+/// consumer [pauses](super#if-every-message-fails) to keep good messages out of the dead-letter
+/// queue. A restart ends that pause, so each restart can dead-letter up to 10 more messages.
 ///
 /// # Examples
 /// ```no_run
@@ -48,30 +49,36 @@ struct Report {
     reason: String,
 }
 
-/// The status of a consumer.
+/// The status of a consumer, as [`Health::status`] returns it.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Status {
-    /// The consumer has not connected to both the database and the broker yet.
+    /// The consumer has not yet connected to both the database and the broker.
     #[default]
     Starting,
-    /// New messages are processed. Others may be waiting for a retry: see [`Health::waiting`].
+    /// The consumer is processing new messages. Some messages may still be waiting for a retry (see
+    /// [`Health::waiting`]).
     Working,
-    /// For two seconds or more, no new message could be processed. The broker or the database has
-    /// an outage, every message fails, or waiting messages fill the prefetch. The text is the
-    /// reason.
+    /// The consumer has been unable to process any new message for at least two seconds. The string
+    /// describes the cause, which is one of the following:
+    ///
+    /// - The broker or the database has an outage.
+    /// - [Every message fails](super#if-every-message-fails).
+    /// - Waiting messages have filled the [prefetch](super::Consumer::with_prefetch), so the
+    ///   consumer has no room for a new message.
     Paused(String),
     /// [`Consumer::run`](super::Consumer::run) has ended.
     Stopped,
 }
 
-/// The messages that a consumer has received but not processed yet.
+/// A summary of the messages that a consumer has received but has not yet finished processing.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Waiting {
-    /// The number of these messages.
+    /// The number of messages, including those that are currently being processed.
     pub messages: usize,
-    /// How long the oldest of them has waited. It is zero if there are none.
+    /// The time since the consumer received the oldest of these messages, or zero if there are
+    /// none.
     pub oldest: Duration,
 }
 
@@ -112,8 +119,9 @@ impl Health {
         lock(&self.0).status()
     }
 
-    /// Returns how many messages are received but not processed, and how long the oldest of them
-    /// has waited. Both are [metrics](crate::consumer::describe_metrics) too.
+    /// Returns the number of messages that the consumer has received but has not yet finished
+    /// processing, and how long the oldest of them has waited. Both values are also available as
+    /// [metrics](crate::consumer::describe_metrics).
     #[must_use]
     pub fn waiting(&self) -> Waiting {
         lock(&self.0).waiting

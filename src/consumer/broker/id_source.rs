@@ -7,8 +7,11 @@ use crate::consumer::MessageId;
 
 type Find = dyn Fn(&RawDelivery) -> Option<MessageId> + Send + Sync;
 
-/// Finds the id of a delivered message. A message without one is dead-lettered, unless
-/// [every message fails](super#if-every-message-fails).
+/// Tells a consumer where to find the id of each message. The inbox uses that id to detect
+/// duplicates.
+///
+/// A message without a valid id is dead-lettered, unless the consumer is
+/// [paused](super#if-every-message-fails). [`MessageId::new`] describes which ids are valid.
 ///
 /// # Examples
 /// ```
@@ -29,37 +32,42 @@ pub struct IdSource {
 }
 
 impl IdSource {
-    /// Takes the message id from a header that the producer sets. The name is case-sensitive:
-    /// `event-id` does not match `Event-Id`.
+    /// Takes the message id from the header `name`, which the producer must set. Header names are
+    /// case-sensitive, so `event-id` does not match `Event-Id`.
     pub fn header(name: impl Into<String>) -> Self {
         let name = name.into();
         let place = format!("the header {name:?}");
         Self::custom(move |delivery| MessageId::new(delivery.header(&name)?).ok()).with_place(place)
     }
 
-    /// Takes the message id from AMQP's `message-id` property or the `Nats-Msg-Id` header.
+    /// Takes the message id from the `message-id` property on RabbitMQ, or from the `Nats-Msg-Id`
+    /// header on NATS. Kafka records have no such property.
     #[must_use]
     pub fn property() -> Self {
         Self::custom(|delivery| delivery.id_property.clone())
             .with_place("the property message-id or the header Nats-Msg-Id")
     }
 
-    /// Uses the message's position in the Kafka or JetStream log as its id.
+    /// Uses the message's [position](super::Delivery::position) in the Kafka topic or the JetStream
+    /// stream as its id. RabbitMQ messages have no position.
     ///
-    /// This detects redeliveries by the broker, but not a message that the producer sent twice. If
-    /// a Kafka topic is deleted and created again, its offsets repeat, and new messages are skipped
-    /// as duplicates. A JetStream stream that is created again gets new ids.
+    /// Such an id detects a redelivery by the broker, but not a message that the producer has sent
+    /// twice. If a Kafka topic is deleted and created again, its offsets repeat, so new messages
+    /// are skipped as duplicates. A JetStream stream that is created again does not have this
+    /// problem, because its messages get new ids.
     ///
-    /// The ids of JetStream messages have changed in version 0.6. Let a consumer acknowledge all
-    /// its messages before you upgrade it from 0.5, or a redelivery can be processed twice.
+    /// The ids of JetStream messages changed in version 0.6. Before you upgrade a consumer from
+    /// version 0.5, let it acknowledge all the messages that it has received. Otherwise, a
+    /// redelivered message can be processed twice.
     #[must_use]
     pub fn position() -> Self {
         Self::custom(|delivery| MessageId::new(delivery.position.as_deref()?).ok())
-            .with_place("its position in the broker's log")
+            .with_place("the message's Kafka or JetStream position")
     }
 
-    /// Gets the message id from a function, which must return the same id for every delivery of a
-    /// message. If the function panics, that message has no id.
+    /// Takes the message id from the function `find`, which returns `None` if a message has no id.
+    /// The function must return the same id for every delivery of a message. If it panics, the
+    /// consumer treats the message as having no id.
     pub fn custom(
         find: impl Fn(&RawDelivery) -> Option<MessageId> + Send + Sync + 'static,
     ) -> Self {
@@ -69,7 +77,7 @@ impl IdSource {
         }
     }
 
-    /// Falls back to `other` for messages in which this source finds no id.
+    /// Returns an `IdSource` that tries `self` first, and uses `other` if `self` finds no valid id.
     #[must_use]
     pub fn or(self, other: Self) -> Self {
         let place = format!("{} or {}", self.place, other.place);
@@ -86,7 +94,8 @@ impl IdSource {
     /// The error text for a message in which this source finds no id. It quotes no header value.
     pub(super) fn missing_id_reason(&self) -> String {
         format!(
-            "it has no valid id in {}; check the IdSource, or add a fallback with IdSource::or",
+            "no valid message id was found in {}; check the consumer's IdSource, or add a \
+             fallback with IdSource::or",
             self.place
         )
     }

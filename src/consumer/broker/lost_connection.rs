@@ -30,7 +30,7 @@ pub(super) async fn diagnose(pool: &PgPool, mut error: Error, duration: Duration
     let may_have_missed_reason = uses_unix_socket(pool) && is_unexplained_loss(&error);
     match limit {
         Some(limit) if may_have_missed_reason && duration >= limit => {
-            let reason = format!("the server has ended the session, and its limit is {limit:?}");
+            let reason = format!("the server ended the session after its time limit of {limit:?}");
             Error::new(ErrorKind::TimedOut, reason)
         }
         Some(_) | None => error,

@@ -11,12 +11,13 @@ use super::{
 };
 use crate::consumer::{BoxError, lock};
 
-/// An in-memory source for testing handlers. The consumer stops when all deliveries are processed
-/// or dead-lettered. Clones of the source share the deliveries and the results.
+/// An in-memory source for testing handlers without a broker. The consumer stops when every
+/// delivery has been processed or dead-lettered. Clones of the source share its deliveries and its
+/// results, so a test can pass one clone to the consumer and inspect another.
 ///
 /// # Examples
-/// The test needs a pool for an empty database, as `#[sqlx::test]` provides. An ordinary table will
-/// do for the inbox.
+/// The test needs a connection pool for an empty database, such as the one that `#[sqlx::test]`
+/// provides. The inbox can be an ordinary table.
 /// ```no_run
 /// use inboxd::consumer::{Failure, Inbox, broker::*};
 ///
@@ -40,10 +41,11 @@ use crate::consumer::{BoxError, lock};
 /// # Ok(())
 /// # }
 /// ```
-/// If a table that the handler uses is missing, or ten messages in a row fail, the consumer pauses
-/// and does not stop. So wrap `run` in `tokio::time::timeout`, and print
-/// [`Health::status`](super::Health::status) to see the reason. To dead-letter any number of
-/// failing messages, use [`with_pause_threshold(None)`](super::Consumer::with_pause_threshold).
+/// If a table that the handler uses is missing, or if 10 messages fail in a row, the consumer
+/// pauses, and `run` does not return. You should therefore wrap `run` in `tokio::time::timeout`,
+/// and print [`Health::status`](super::Health::status) to see the reason for a pause. To let the
+/// consumer dead-letter any number of failing messages, use
+/// [`with_pause_threshold(None)`](super::Consumer::with_pause_threshold).
 #[derive(Debug, Clone)]
 pub struct MemorySource(Arc<Mutex<State>>);
 
@@ -68,13 +70,15 @@ impl MemorySource {
         Self(Arc::new(Mutex::new(state)))
     }
 
-    /// The number of deliveries that were processed, were duplicates, or were dead-lettered.
+    /// Returns the number of deliveries that the consumer has acknowledged. It includes those that
+    /// were processed, those that were skipped as duplicates, and those that were dead-lettered.
     #[must_use]
     pub fn acknowledged(&self) -> usize {
         lock(&self.0).acknowledged
     }
 
-    /// The dead letters, with the reason in [`REASON_HEADER`](super::REASON_HEADER).
+    /// Returns copies of the messages that were dead-lettered, oldest first. Each copy has the
+    /// reason in the header [`REASON_HEADER`](super::REASON_HEADER).
     #[must_use]
     pub fn dead_letters(&self) -> Vec<RawDelivery> {
         lock(&self.0).dead_letters.clone()

@@ -1,6 +1,12 @@
-//! Consumers for RabbitMQ, Kafka and NATS JetStream. You write the handler, and choose a source:
-//! `RabbitSource`, `KafkaSource` or `NatsSource` with the broker's [feature](crate#features), or
-//! [`MemorySource`] in tests.
+//! Message consumers for RabbitMQ, Kafka and NATS JetStream.
+//!
+//! You write a *handler*, a function that does the work of one message in a database transaction. A
+//! [`Consumer`] receives messages, skips duplicates, runs your handler, and acknowledges each
+//! message after the commit. It retries failed messages, and *dead-letters* those that keep
+//! failing, which means that it moves them to a dead-letter queue.
+//!
+//! The messages come from a [`Source`]. Use `RabbitSource`, `KafkaSource` or `NatsSource`, each of
+//! which requires its broker's [Cargo feature](crate#features). In tests, use [`MemorySource`].
 //!
 //! ```no_run
 //! use std::{collections::HashMap, sync::Arc};
@@ -42,83 +48,119 @@
 //! }
 //! ```
 //!
-//! # What becomes of a message
+//! # What happens to a message
 //!
-//! | if | the message |
+//! | Situation | What the consumer does with the message |
 //! | --- | --- |
-//! | its work is committed, or it is a duplicate | is acknowledged |
-//! | the handler returns [`Failure::reject`] | is dead-lettered at once |
-//! | it has no valid id or inbox row | is dead-lettered at once, unless the consumer is paused |
-//! | the handler returns [`Failure::retry_after`] | waits that long, as often as necessary |
-//! | the handler fails, panics or takes too long | has [8 attempts](Consumer::with_attempts) |
-//! | it is blocked while others pass | waits for [10 minutes](Consumer::with_patience) |
-//! | there is an outage | waits for the end, and [`Health`] reports it |
-//! | 10 different messages in a row have failed | waits while the consumer is paused |
-//! | every message fails, but there are fewer than 10 | is dead-lettered after its attempts |
+//! | The work is committed, or the message is a duplicate. | Acknowledges it. |
+//! | The handler returns [`Failure::reject`]. | Dead-letters it immediately. |
+//! | The message has no valid id or inbox row. | Dead-letters it immediately, except in a pause. |
+//! | The handler returns [`Failure::retry_after`]. | Retries it after that delay, without limit. |
+//! | The handler fails, panics or times out. | Dead-letters it after [8 attempts]. |
+//! | An apparent outage affects only this message. | Dead-letters it after [10 minutes]. |
+//! | The database has an outage. | Keeps it until the outage ends. [`Health`] reports the outage. |
+//! | 10 different messages fail in a row. | Keeps it, and [pauses](#if-every-message-fails). |
+//! | All messages fail, but there are fewer than 10. | Dead-letters it after its last attempt. |
 //!
-//! An outage is an unreachable, full or read-only database, a lock or statement timeout, or a
-//! missing table, partition, column or privilege. Neither outages nor deadlocks use up attempts.
-//! Keep sqlx's error as the source of yours, as `?` does, or outages cannot be recognised.
+//! The consumer treats the following errors as a database outage:
 //!
-//! A message that waits for a retry stays in memory, and holds no database connection. Later
-//! messages with the same [key](Consumer::ordered_by) wait behind it, and all others continue.
+//! - The database is unreachable, full or read-only.
+//! - A lock timeout or a statement timeout has expired.
+//! - A table, a partition, a column or a privilege is missing.
+//!
+//! Outages and deadlocks do not count towards a message's limit of attempts. If your handler wraps
+//! an error from sqlx, keep that error as the `source` of your own, as `?` does. Otherwise, the
+//! consumer cannot recognise an outage.
+//!
+//! A message that is waiting for a retry stays in memory, but holds no database connection. Later
+//! messages with the same [ordering key](Consumer::ordered_by) wait behind it, while all other
+//! messages continue to be processed. The *prefetch* is [the limit](Consumer::with_prefetch) on the
+//! number of messages that the consumer keeps in memory.
 //!
 //! # If every message fails
 //!
-//! A broken deployment, or a service that is down, makes good messages fail. To keep them out of
-//! the dead-letter queue, the consumer pauses, and [`Health`] reports the last error.
-//! [`Consumer::with_pause_threshold`] changes the number 10 in these rules, or turns them off.
+//! A broken deployment, or an outage of another service, makes good messages fail. To keep those
+//! messages out of the dead-letter queue, the consumer *pauses*, and [`Health`] reports the last
+//! error. The consumer uses the following rules to tell bad messages from an outage. With
+//! [`Consumer::with_pause_threshold`], you can change their threshold of 10 messages, or turn the
+//! pause off.
 //!
-//! 1. A message becomes *suspect* if it fails and the handler then commits another message,
-//!    unless that commit ends a pause that looks like an outage.
-//! 2. The consumer pauses when 10 different messages have failed in a row, and resumes as soon as a
-//!    handler commits. Suspect messages count only if a retry has succeeded since the last pause
-//!    began.
-//! 3. During a pause, each new message is still tried once, but retries run in rounds of about 10,
-//!    and no failure uses up an attempt.
-//! 4. Each round dead-letters one suspect message that blocks others, even if it has attempts left.
-//!    It blocks them if the prefetch is full, or if they have the same ordering key.
-//! 5. Outside a pause, at most 10 messages are dead-lettered while no handler commits, and then one
-//!    for each [longest backoff](Consumer::with_backoff).
+//! 1. A message becomes *suspect* if it fails and the handler then commits another message, because
+//!    that suggests a fault in the failed message itself. A commit makes no message suspect if it
+//!    ends a pause that was probably caused by an outage.
+//! 2. The consumer pauses when 10 different messages have failed in a row. Suspect messages count
+//!    only if a retry has succeeded since the last pause began. The consumer resumes as soon as a
+//!    handler commits.
+//! 3. During a pause, the consumer still tries each new message once, but it retries failed
+//!    messages in *rounds* of about 10 messages. No failure during a pause uses up an attempt.
+//! 4. Each round dead-letters one suspect message that blocks other messages, even if it has
+//!    attempts left. A message blocks others if the prefetch is full, or if later messages have the
+//!    same ordering key.
+//! 5. Outside a pause, the consumer dead-letters at most 10 messages while no handler commits.
+//!    After that, it dead-letters one message every 10 seconds by default. That interval is the
+//!    `longest` delay of [`Consumer::with_backoff`].
 //!
-//! A message also counts as failed if it has no valid id, if a function for its key or a column
-//! fails, or if the inbox refuses one of its values. A wrong setting does that to every message.
+//! Failures that occur before the handler is called also count towards a pause, because a wrong
+//! setting can cause them for every message. Such a failure occurs if a message has no valid id, if
+//! a function that you pass to [`Consumer::ordered_by`] or [`Consumer::with_column`] fails, or if
+//! the inbox rejects one of the message's values.
 //!
-//! A complete outage causes at most 10 dead letters, and as many again after each restart. So do
-//! not restart a process because it is paused. A service that flaps, or that degrades before it
-//! fails, can cost one more dead letter for each round.
+//! If a service that your handler needs is completely unavailable, the consumer dead-letters at
+//! most 10 messages. Each restart during that outage can add another 10, so do not restart a
+//! process because its consumer is paused. If the service fails intermittently, or degrades before
+//! it fails, the consumer can dead-letter one more message in each round.
 //!
-//! **A quiet queue is not protected.** With fewer than 10 messages there is no pause, and they are
-//! dead-lettered after their attempts. While a service is down, return [`Failure::retry_after`],
-//! which uses up no attempts.
+//! **A queue with little traffic is not protected from dead letters during an outage.** If fewer
+//! than 10 messages fail, the consumer does not pause, and dead-letters each message when its
+//! attempts are used up. To prevent that, return [`Failure::retry_after`] while the service that
+//! your handler needs is down. That failure uses up no attempts.
 //!
-//! The consumer cannot tell a long run of bad messages from an outage. It can stay paused if nearly
-//! all messages are bad, if only bad ones are left, or if the broker redelivers a whole prefetch of
-//! them after a restart. Nothing is lost. To dead-letter them, return [`Failure::reject`] from the
-//! handler or from the function of [a column](Consumer::with_column), or turn the pause off. A
-//! message without an id reaches neither function, so check the [`IdSource`] first.
+//! The consumer cannot distinguish a long series of bad messages from an outage. No message is
+//! lost, but the consumer can stay paused if nearly all messages are bad, or if only bad messages
+//! are left. It can also stay paused if, after a restart, the broker redelivers enough bad messages
+//! to fill the prefetch.
+//!
+//! To dead-letter such messages, return [`Failure::reject`] from the handler or from the function
+//! that you pass to [`Consumer::with_column`], or turn the pause off. Neither function is called
+//! for a message without an id, so check the [`IdSource`] first.
 //!
 //! # A message that crashes
 //!
-//! A panic is an ordinary failure. But a message can end the whole process, for example by a stack
-//! overflow or by using all memory. A RabbitMQ queue with a delivery limit then dead-letters it. On
-//! Kafka, on NATS and in a queue without a limit it returns after every restart, and none is lost.
+//! The consumer treats a panic in the handler as an ordinary failure. However, a message can also
+//! terminate the whole process, for example by overflowing the stack or by exhausting memory. If a
+//! RabbitMQ queue has a delivery limit, such a message is eventually dead-lettered. On Kafka, on
+//! NATS, and in a RabbitMQ queue without a delivery limit, the message is redelivered after every
+//! restart. No message is lost, but the process keeps crashing until you take these steps:
 //!
-//! To find it, run with `with_concurrency(1)` and without batches, and log [`Delivery::id`] at the
-//! start of the handler. The last id before the crash is the one. To skip it, return
-//! [`Failure::reject`] for that id before the handler does anything else.
+//! 1. **Find the message.** Run the consumer with `with_concurrency(1)` and without batches, and
+//!    log [`Delivery::id`] at the start of the handler. The last id before the crash identifies the
+//!    message.
+//! 2. **Skip the message.** Return [`Failure::reject`] for that id before the handler does anything
+//!    else.
 //!
 //! # Dead letters
 //!
-//! A dead letter is a copy of the message with the further headers `inboxd-reason`, `inboxd-id`,
-//! `inboxd-topic`, `inboxd-position` and `inboxd-timestamp`. The message is acknowledged after the
-//! broker has confirmed the copy.
+//! A *dead letter* is the copy of a message in the dead-letter queue. The consumer acknowledges the
+//! original message only after the broker has confirmed the copy. The copy has these additional
+//! headers:
 //!
-//! To replay a dead letter, publish it again with all its headers. The consumer restores the
-//! original [`Delivery`] from them, so the message is processed at most once. Any producer can
-//! forge these headers, so do not base authorisation on [`Delivery::topic`]. A forged id or
-//! position makes the consumer skip the real message as a duplicate.
+//! | Header | Value |
+//! | --- | --- |
+//! | `inboxd-reason` | The text of the error. See [`REASON_HEADER`]. |
+//! | `inboxd-id` | The message id, if there is one. See [`ID_HEADER`]. |
+//! | `inboxd-topic` | The original [`Delivery::topic`]. |
+//! | `inboxd-position` | The original [`Delivery::position`], if there is one. |
+//! | `inboxd-timestamp` | The original [`Delivery::timestamp`] (RFC 3339), if there is one. |
 //!
+//! To replay a dead letter, publish it again with all its headers. The consumer uses the headers to
+//! restore the original [`Delivery`], so the message is processed at most once within the inbox's
+//! retention period.
+//!
+//! Any producer can forge these headers, so do not base authorisation on [`Delivery::topic`]. A
+//! forged id or position makes the consumer skip the real message as a duplicate.
+//!
+//! [8 attempts]: Consumer::with_attempts
+//! [10 minutes]: Consumer::with_patience
 //! [`Failure::reject`]: super::Failure::reject
 //! [`Failure::retry_after`]: super::Failure::retry_after
 

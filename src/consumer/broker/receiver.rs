@@ -67,7 +67,9 @@ impl<'a, S: Source> Receiver<'a, S> {
 
     async fn connect_and_receive(&mut self) -> Result<Option<Received<S::Receipt>>, SourceError> {
         if !self.is_connected {
-            timeout(CONNECT_TIMEOUT, self.source.connect(self.demand)).await??;
+            timeout(CONNECT_TIMEOUT, self.source.connect(self.demand))
+                .await
+                .map_err(|_| format!("connecting timed out after {CONNECT_TIMEOUT:?}"))??;
             self.is_connected = true;
             self.health.resolve(Problem::Broker);
             self.health.set_phase(Status::Working);
@@ -78,7 +80,7 @@ impl<'a, S: Source> Receiver<'a, S> {
     /// Reports the error and waits. The pauses keep growing until a message is processed again.
     async fn back_off(&mut self, error: Error) {
         if self.is_connected {
-            tracing::warn!(%error, "the consumer connects again");
+            tracing::warn!(%error, "the consumer will reconnect to the broker after an error");
             self.is_connected = false;
         }
         self.health.report(Problem::Broker, error);

@@ -3,15 +3,18 @@
 use super::{delivery::RawDelivery, delivery_limit::DeliveryLimit};
 use crate::consumer::BoxError;
 
-/// A connection to a broker that delivers messages. Implement it and [`Receipt`] to support another
-/// broker.
+/// A connection to a broker, from which a [`Consumer`](super::Consumer) receives messages. To
+/// support another broker, implement this trait and [`Receipt`].
 ///
-/// The broker must deliver a message again until it is acknowledged, and must not drop it for being
-/// delivered often. For [`Demand::is_ordered`], it must deliver unacknowledged messages again
-/// before later ones, or `connect` must fail.
+/// The broker must redeliver a message until it is acknowledged, and must not drop a message
+/// because it has been delivered many times. If [`Demand::is_ordered`] is true, the broker must
+/// also redeliver unacknowledged messages before it delivers later ones. If it cannot do so,
+/// `connect` must return an error.
 ///
-/// The consumer drops a call in progress only when the run ends, or if `connect` takes more than 30
-/// seconds. It calls `close` in the first case, and `connect` again in the second.
+/// The consumer cancels a call in progress, by dropping its future, in only two cases:
+///
+/// - The consumer is stopping. It then calls `close`.
+/// - `connect` has taken more than 30 seconds. The consumer then calls `connect` again.
 ///
 /// # Examples
 /// ```
@@ -68,22 +71,33 @@ use crate::consumer::BoxError;
 /// }
 /// ```
 pub trait Source: Send {
-    /// The broker's name in spans, as `messaging.system`.
+    /// The name of the broker, such as `"nats"`. Tracing spans have it in the field
+    /// `messaging.system`.
     const SYSTEM: &'static str;
 
     /// The handle with which the consumer acknowledges or dead-letters one delivery.
     type Receipt: Receipt;
 
     /// Connects to the broker, and checks that the dead-letter queue exists. The consumer calls
-    /// this at startup, and again after each [`SourceError::Transient`].
+    /// this method when it starts, and again after each [`SourceError::Transient`].
+    ///
+    /// # Errors
+    /// Return [`SourceError::Permanent`] if retrying cannot help, for example because the
+    /// dead-letter queue does not exist. Return [`SourceError::Transient`] for any other failure.
     fn connect(&mut self, demand: Demand) -> impl Future<Output = Result<(), SourceError>> + Send;
 
-    /// Waits for the next delivery. After `None`, the consumer finishes its messages and stops.
+    /// Waits for the next delivery. `Ok(None)` means that the source has ended. The consumer then
+    /// finishes the messages that it has already received, and stops.
+    ///
+    /// # Errors
+    /// Return [`SourceError::Transient`] to make the consumer reconnect, or
+    /// [`SourceError::Permanent`] to make it stop.
     fn next(
         &mut self,
     ) -> impl Future<Output = Result<Option<Received<Self::Receipt>>, SourceError>> + Send;
 
-    /// Disconnects, and returns every fetched but unacknowledged message to the broker.
+    /// Disconnects from the broker. Every message that was fetched but not acknowledged must be
+    /// returned to the broker.
     fn close(self) -> impl Future<Output = ()> + Send;
 }
 
@@ -108,15 +122,16 @@ impl<R> Received<R> {
     }
 }
 
-/// The settings that a consumer passes to its [`Source`] when it connects.
+/// The settings that a consumer passes to [`Source::connect`].
 #[derive(Debug, Clone, Copy)]
 #[non_exhaustive]
 pub struct Demand {
     /// The maximum number of unacknowledged messages that the consumer holds.
     pub prefetch: usize,
-    /// The maximum size of their payloads together.
+    /// The maximum total size of the payloads of those messages, in bytes.
     pub prefetch_bytes: usize,
-    /// Whether [`Consumer::ordered_by`](super::Consumer::ordered_by) is set.
+    /// Whether the consumer needs its messages in order, because
+    /// [`Consumer::ordered_by`](super::Consumer::ordered_by) was called.
     pub is_ordered: bool,
 }
 
@@ -130,13 +145,17 @@ impl Default for Demand {
     }
 }
 
-/// An error of a [`Source`]. The `?` operator converts any error to a transient one.
+/// An error that a [`Source`] returns. The `?` operator converts any other error into
+/// [`SourceError::Transient`].
 #[derive(Debug)]
 #[non_exhaustive]
 pub enum SourceError {
-    /// A temporary failure. The consumer reconnects after a pause.
+    /// A temporary failure. The consumer waits for up to 10 seconds, and then calls
+    /// [`Source::connect`] again.
     Transient(BoxError),
-    /// Retrying cannot help, so [`Consumer::run`](super::Consumer::run) returns this error.
+    /// A failure that retrying cannot fix. The consumer stops, and
+    /// [`Consumer::run`](super::Consumer::run) returns this error with the kind
+    /// [`ErrorKind::Broker`](crate::consumer::ErrorKind::Broker).
     Permanent(BoxError),
 }
 
@@ -155,25 +174,41 @@ impl<E: Into<BoxError>> From<E> for SourceError {
 
 /// The handle that acknowledges or dead-letters one delivery at the broker.
 pub trait Receipt: Send + Sync {
-    /// Acknowledges the message. A failure is harmless, because the inbox skips the redelivery.
+    /// Acknowledges the message.
+    ///
+    /// # Errors
+    /// The consumer only logs an error from this method. The broker then redelivers the message,
+    /// and the consumer skips it as a duplicate if its work was committed.
     fn ack(self) -> impl Future<Output = Result<(), BoxError>> + Send;
 
-    /// Copies the message to the dead-letter queue with these further headers, and waits for the
-    /// broker's confirmation. The consumer acknowledges it afterwards.
+    /// Publishes a copy of `delivery` to the dead-letter queue, and waits for the broker's
+    /// confirmation. `headers` contains pairs of a name and a value, which the copy must have in
+    /// addition to the message's own headers. The consumer acknowledges the original message
+    /// afterwards.
+    ///
+    /// # Errors
+    /// Return an error if the broker has not confirmed the copy. The consumer then keeps the
+    /// message, and calls this method again later. It does the same if the call takes more than 10
+    /// seconds.
     fn dead_letter(
         &self,
         delivery: &RawDelivery,
         headers: &[(&'static str, String)],
     ) -> impl Future<Output = Result<(), BoxError>> + Send;
 
-    /// Whether the broker has taken the message back, after a disconnect or a rebalance. The
-    /// consumer then drops it. To keep the order, revoke all messages of that connection or
-    /// partition at once, and permanently.
+    /// Returns whether the broker has revoked this delivery, for example after a lost connection or
+    /// a rebalance. The consumer discards a revoked delivery without acknowledging it. The default
+    /// implementation returns `false`.
+    ///
+    /// To keep messages in order, revoke all deliveries of the affected connection or broker
+    /// partition at the same time. Once this method has returned `true`, it must always do so.
     fn is_revoked(&self) -> bool {
         false
     }
 
-    /// The broker sends no further message while this many are unacknowledged.
+    /// Returns the broker's own limit on the number of unacknowledged messages. The broker sends no
+    /// further message while that limit is reached. The default implementation returns
+    /// `usize::MAX`, which means no limit.
     fn window(&self) -> usize {
         usize::MAX
     }

@@ -28,17 +28,21 @@ pub(super) async fn await_database<T>(
 ) -> Result<T, Error> {
     match timeout(limit, request).await {
         Ok(result) => result,
-        Err(_) => Err(database_timeout_error()),
+        Err(_) => Err(database_timeout_error(limit)),
     }
 }
 
-pub(super) fn database_timeout_error() -> Error {
-    Error::new(ErrorKind::Unavailable, "it did not answer in time")
+pub(super) fn database_timeout_error(limit: Duration) -> Error {
+    let reason = format!("the server did not respond within {limit:?}");
+    Error::new(ErrorKind::Unavailable, reason)
 }
 
 /// Waits for the broker's answer to a short request.
 pub(super) async fn await_broker<T>(
     request: impl Future<Output = Result<T, BoxError>>,
 ) -> Result<T, BoxError> {
-    timeout(ANSWER_TIMEOUT, request).await?
+    match timeout(ANSWER_TIMEOUT, request).await {
+        Ok(result) => result,
+        Err(_) => Err(format!("the broker did not respond within {ANSWER_TIMEOUT:?}").into()),
+    }
 }

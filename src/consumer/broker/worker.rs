@@ -203,7 +203,7 @@ impl Worker<'_> {
                 error.is_connection_lost = false;
                 error
             }
-            Err(_) => timeouts::database_timeout_error(),
+            Err(_) => timeouts::database_timeout_error(limit),
         };
         Err(Failed {
             error,
@@ -288,7 +288,7 @@ impl Worker<'_> {
     /// Also plans the retry of a message that its handler has postponed.
     fn split_batch<R>(&self, batch: &mut [Held<R>], failed: Failed, attempt: Attempt) {
         let error = &failed.error;
-        tracing::debug!(messages = batch.len(), %error, "a batch has failed and is split");
+        tracing::debug!(messages = batch.len(), %error, "a failed batch will be retried in parts");
         for part in batch::split(batch.len(), failed.culprit) {
             let size = part.len();
             for held in &mut batch[part] {
@@ -307,7 +307,7 @@ impl Worker<'_> {
 
     /// Lets the messages of a failed batch wait for the same time, so that they stay together.
     fn delay_batch<R>(&self, batch: &mut [Held<R>], error: &Error) {
-        tracing::debug!(messages = batch.len(), %error, "a batch has failed and will be retried");
+        tracing::debug!(messages = batch.len(), %error, "a failed batch will be retried whole");
         let now = Instant::now();
         let retries = batch[0].history.retries + 1;
         let wait = self.settings.retry.backoff.pause_after(retries);
@@ -359,7 +359,7 @@ impl Worker<'_> {
 
         self.settings.inbox.metrics.record_retry(error.kind);
         if uses_attempt {
-            tracing::warn!(%error, "a message has failed and is tried again later");
+            tracing::warn!(%error, "processing a message failed; the message will be retried");
         } else {
             tracing::debug!(%error, "a message will be retried without using up an attempt");
         }
@@ -372,17 +372,18 @@ impl Worker<'_> {
             return;
         };
         let remedy = if failed.has_reached_handler {
-            "This is either an outage, or only bad messages are left. To dead-letter bad messages, \
-             return Failure::reject from the handler, or"
+            "Either a service that the handler needs has an outage, or only bad messages are left. \
+             To move bad messages to the dead-letter queue, return Failure::reject from the \
+             handler, or"
         } else {
-            "The last message did not reach the handler, so check the IdSource, the functions of \
-             ordered_by and with_column, and the inbox's columns. If those are right, and the \
-             messages should be dead-lettered,"
+            "The last message failed before the handler was called, so check the consumer's \
+             IdSource, the functions passed to ordered_by and with_column, and the inbox's \
+             columns. If those are correct, and the messages belong in the dead-letter queue,"
         };
         let reason = format!(
-            "{threshold} messages in a row have failed, so retries are delayed until a message is \
-             processed. {remedy} turn the pause off with Consumer::with_pause_threshold(None). \
-             The last error: {}",
+            "{threshold} messages in a row have failed, so the consumer has paused, and retries \
+             messages at a reduced rate until one succeeds. {remedy} turn the pause off with \
+             Consumer::with_pause_threshold(None). The last error was: {}",
             failed.error
         );
         self.health.report(Problem::EveryMessageFails, reason);
@@ -409,7 +410,9 @@ impl Worker<'_> {
         let headers = dead_letter::headers(held.id.as_ref(), &held.delivery, &reason);
         let publish = held.receipt.dead_letter(&held.delivery, &headers);
         if let Err(error) = timeouts::await_broker(publish).await {
-            let problem = format!("the dead letter of message {id:?} was not stored: {error}");
+            let problem = format!(
+                "could not move message {id:?} to the dead-letter queue, and will retry: {error}"
+            );
             self.health.report(Problem::Processing, problem);
             held.history.retries += 1;
             let wait = Backoff::DEFAULT.pause_after(held.history.retries);
@@ -418,7 +421,7 @@ impl Worker<'_> {
         }
 
         let position = held.delivery.position.as_deref();
-        tracing::error!(id, topic, position, %reason, "a message was dead-lettered");
+        tracing::error!(id, topic, position, %reason, "moved a message to the dead-letter queue");
         self.settings.inbox.metrics.record_dead_letter(reason.kind);
         Ending::Settled(None)
     }
@@ -458,13 +461,14 @@ impl Handlers<'_> {
             }
             self.running = Some(index);
             let handler = handler.clone();
-            let time_left = self.limit.saturating_sub(self.started_at.elapsed());
+            let limit = self.limit;
+            let time_left = limit.saturating_sub(self.started_at.elapsed());
             connection
                 .clone()
                 .run_handler(move |transaction| {
                     // The call is inside the future, so that its panic is caught too.
                     let handling = async move { handler(transaction, delivery).await };
-                    catch_panic_or_timeout(time_left, handling)
+                    catch_panic_or_timeout(time_left, limit, handling)
                 })
                 .instrument(self.spans[index].clone())
                 .await?;
@@ -477,12 +481,19 @@ impl Handlers<'_> {
 
 /// Turns a handler's panic, or the end of its time, into an error.
 async fn catch_panic_or_timeout(
+    time_left: Duration,
     limit: Duration,
     handling: impl Future<Output = Result<(), BoxError>>,
 ) -> Result<(), BoxError> {
-    match timeout(limit, panics::catch_async(handling)).await {
+    match timeout(time_left, panics::catch_async(handling)).await {
         Ok(result) => result.flatten(),
-        Err(_) => Err("it took too long".into()),
+        Err(_) => {
+            let reason = format!(
+                "the transaction exceeded its time limit of {limit:?}; make the handler faster, or \
+                 raise the limit with Consumer::with_timeout"
+            );
+            Err(reason.into())
+        }
     }
 }
 

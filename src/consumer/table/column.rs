@@ -65,7 +65,11 @@ impl Column {
         if let Some(max_length) = self.max_length
             && value.chars().count() > max_length
         {
-            let reason = format!("{value:?} is too long for {:?}", self.name);
+            let reason = format!(
+                "the value {value:?} is too long for the inbox column {:?}, whose maximum length \
+                 in characters is {max_length}",
+                self.name
+            );
             return Err(Error::misconfigured(reason));
         }
 
@@ -85,7 +89,7 @@ impl Column {
             return Ok(encode_bytea(value));
         }
 
-        let text = str::from_utf8(value).map_err(|_| self.rejection("is not UTF-8"))?;
+        let text = str::from_utf8(value).map_err(|_| self.rejection("is not valid UTF-8"))?;
         match self.type_name.as_str() {
             "smallint" => self.encode_integer::<i16>(text),
             "integer" => self.encode_integer::<i32>(text),

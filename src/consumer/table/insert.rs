@@ -119,7 +119,11 @@ impl Insert<'_> {
         for row in inserted {
             let key: Values = row.try_get(0).map_err(Error::from_own_statement)?;
             let Some(&index) = first_with_key.get(&key) else {
-                return Err(Error::new(ErrorKind::Database, "the insert altered a key"));
+                return Err(Error::new(
+                    ErrorKind::Database,
+                    "the insert into the inbox returned a message key that differs from every key \
+                     that was sent",
+                ));
             };
             claims[index] = Claim::New;
         }
@@ -140,7 +144,8 @@ impl Insert<'_> {
 
         let found = query.fetch_optional(connection).await;
         if found.map_err(Error::from_own_statement)?.is_none() {
-            let reason = "the message is new, but another unique key of the inbox refuses its row";
+            let reason = "the message is not a duplicate, but its row could not be inserted \
+                because it violates another unique key of the inbox";
             return Err(Error::new(ErrorKind::Database, reason));
         }
         Ok(())
@@ -203,7 +208,7 @@ impl Insert<'_> {
             Some(Some(value)) => column.encode(value)?,
             // Nulls never conflict, so a duplicate would go undetected.
             Some(None) if self.key_column(&column.name).is_some() => {
-                return Err(column.rejection("is null"));
+                return Err(column.rejection("is null, but the column is part of the message key"));
             }
             Some(None) => return Ok(None),
             None if column.name == self.target.id_column => column.encode_id(&message.id)?,

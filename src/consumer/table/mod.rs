@@ -110,8 +110,8 @@ impl Table {
         let keys_with_id: Vec<_> = self.keys.iter().filter(|key| key.contains(id)).collect();
         let Some(example_key) = keys_with_id.first() else {
             return Err(Error::misconfigured(format!(
-                "{table} has no unique key with a column {id:?}; add one, or name the id's column \
-                 with Inbox::with_id_column"
+                "the table {table} has no unique key that includes the column {id:?}; add such a \
+                 key, or specify the column that stores the message id with Inbox::with_id_column"
             )));
         };
 
@@ -122,8 +122,8 @@ impl Table {
         match shortest {
             Some(key) => Ok(key),
             None => Err(Error::misconfigured(format!(
-                "the key of {table} is ({}); set all of its columns with Message::with or \
-                 Consumer::with_column",
+                "the message does not set every column of the unique key of {table}, which is \
+                 ({}); set the missing columns with Message::with or Consumer::with_column",
                 example_key.join(", ")
             ))),
         }
@@ -141,7 +141,11 @@ impl Table {
     fn check_required_columns(&self, target: &Target, names: &BTreeSet<&str>) -> Result<(), Error> {
         for (name, column) in &self.columns {
             if column.is_required && !names.contains(name.as_str()) {
-                let reason = format!("the column {name:?} of {} needs a value", target.name);
+                let reason = format!(
+                    "the column {name:?} of {} requires a value and has no default; set the column \
+                     with Message::with or Consumer::with_column",
+                    target.name
+                );
                 return Err(Error::misconfigured(reason));
             }
         }
@@ -152,11 +156,13 @@ impl Table {
     fn insertable_column(&self, target: &Target, name: &str) -> Result<&Column, Error> {
         let table = &target.name;
         let Some(column) = self.columns.get(name) else {
-            let reason = format!("{table} has no column {name:?}");
+            let reason = format!("the table {table} has no column {name:?}");
             return Err(Error::misconfigured(reason));
         };
         if !column.may_insert {
-            let reason = format!("the role lacks the privilege insert on {table} ({name})");
+            let reason = format!(
+                "the consumer's role lacks the INSERT privilege on the column {name:?} of {table}"
+            );
             return Err(Error::new(ErrorKind::Blocked, reason));
         }
         Ok(column)

@@ -223,7 +223,7 @@ impl Adoption {
         let max_silence = traffic.max_silence();
         let seconds = max_silence.as_secs();
         progress(&format!(
-            "confirm that inserts go on, for up to {seconds} s"
+            "confirm that inserts continue (waiting for up to {seconds} s)"
         ));
 
         let inbox = catalog::table(session, &self.name).await?;
@@ -236,27 +236,34 @@ impl Adoption {
             Ok(false) if traffic.is_silence_a_failure() => {
                 return Err(self.stopped_inserts_error(&inbox, max_silence));
             }
-            Ok(false) => "no insert has arrived, but the watch saw too few to expect one".into(),
+            Ok(false) => {
+                "no insert has succeeded since the conversion, but inserts were too infrequent \
+                 during the observation period to expect one"
+                    .into()
+            }
             Err(error) => error.to_string(),
         };
         progress(&format!(
-            "  NOT CONFIRMED: {reason}. Look for errors in the consumers' logs."
+            "  NOT CONFIRMED: {reason}. Check your consumers' logs for errors."
         ));
         Ok(())
     }
 
     fn stopped_inserts_error(&self, inbox: &Parent, silence: Duration) -> Error {
         let message = format!(
-            "{} is an inbox now, but its inserts have stopped: they were flowing before, and none \
-             has succeeded for {} s",
+            "{} is now an inbox, but its inserts have stopped: consumers were inserting before \
+             the conversion, and no insert has succeeded in the {} s since then",
             self.name,
             silence.as_secs()
         );
 
-        let mut hint = String::from("Look for errors in the consumers' logs. Then ");
+        let mut hint = String::from("Check your consumers' logs for errors. Then ");
         // A UUIDv7 inbox has no undo.
         if inbox.is_guarded() {
-            hint += &format!("go back at once with {}, or ", self.undo_command());
+            hint += &format!(
+                "either convert the inbox back immediately with {}, or ",
+                self.undo_command()
+            );
         }
         hint += &format!(
             "correct the consumers and run {}",
@@ -281,21 +288,29 @@ impl Adoption {
         }
     }
 
-    /// Explains for the dry run what the watch will check, and what the dry run cannot see.
+    /// Explains what is still unchecked about the consumers, and what the watch will check.
     fn explain_watch(&self, source: &Source, visibility: &Visibility<'_>) -> String {
         if source.is_unused {
-            return "The table has never had a row, so the adoption needs no watch.".into();
+            return "Your consumers' statements have not been observed. The table has never had a \
+                    row, so the adoption needs no observation period."
+                .into();
         }
 
+        let checked = match visibility.schema() {
+            Some(_) => "have so far been checked only in pg_stat_statements",
+            None => "have not been checked yet",
+        };
         let mut text = match self.watch_length(source) {
             Some(length) => format!(
-                "Only the watch can tell whether the consumers' statements fit. The adoption \
-                 stops if one would fail, or if no insert arrives within {} s (--watch).",
+                "Your consumers' statements {checked}. The adoption itself checks them, by \
+                 observing the table before the conversion. By default, the adoption stops if a \
+                 statement would fail on an inbox, or if no insert arrives within {} s (--watch).",
                 length.as_secs()
             ),
-            None => {
-                "With --watch 0s, the adoption does not watch the consumers' statements.".into()
-            }
+            None => format!(
+                "Your consumers' statements {checked}. With --watch 0s, the adoption will not \
+                 observe them, so check them yourself as described in docs/adopting.md."
+            ),
         };
         if let Some(explanation) = visibility.explain_hidden_statements() {
             text += &format!(" {explanation}");
@@ -326,7 +341,10 @@ impl Adoption {
     async fn next_step(&self, session: &mut Session) -> Result<Option<AdoptionStep>> {
         let table = catalog::table(session, &self.name).await?;
         let AdoptionPlan { report, steps, .. } = self.plan(session, &table).await?;
-        report.require_ready(format!("{} cannot be adopted as it is now.", self.name))?;
+        report.require_ready(format!(
+            "{} cannot be adopted in its current state.",
+            self.name
+        ))?;
         Ok(steps.into_iter().next())
     }
 
@@ -445,7 +463,10 @@ impl Adoption {
             }
         }
         Err(Error::refused(
-            format!("the key of {} is {found}, and cannot be changed", self.name),
+            format!(
+                "the message key of {} is {found}, and cannot be changed",
+                self.name
+            ),
             "Leave out --key",
         ))
     }
@@ -601,7 +622,7 @@ impl Adoption {
             bytes: source.bytes,
             consequences: vec![
                 warnings::expiry_note(&inbox, "Each partition"),
-                "The comments of its partitions are replaced.".into(),
+                "inboxd replaces any existing comments on the table's partitions.".into(),
             ],
             steps,
             ..AdoptionPlan::default()
@@ -661,7 +682,7 @@ fn management_step(inbox: &Inbox) -> AdoptionStep {
     statements.push(inboxes::save_sql(&inbox.stored));
 
     AdoptionStep::online(
-        "manage the table and its partitions",
+        "start managing the table and its partitions",
         &inbox.parent,
         Part::Transaction(statements),
     )

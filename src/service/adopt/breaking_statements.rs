@@ -82,23 +82,24 @@ impl BreakingKind {
     fn description(self) -> &'static str {
         match self {
             Self::ConflictTarget => "an insert with a conflict target, such as `on conflict (id)`",
-            Self::Upsert => "an upsert, `on conflict … do update`",
-            Self::Ctid => "a delete or an update by `ctid`",
+            Self::Upsert => "an upsert (`on conflict … do update`)",
+            Self::Ctid => "a delete or an update that selects rows by `ctid`",
         }
     }
 
     fn remedy(self) -> &'static str {
         match self {
             Self::ConflictTarget => {
-                "It fails on an inbox. Deploy `on conflict do nothing`, which works on both"
+                "This statement fails on an inbox. Change it to `on conflict do nothing`, which \
+                 works both before and after the adoption"
             }
             Self::Upsert => {
-                "It fails on an inbox. Insert with `on conflict do nothing`, and update the row if \
-                 none was inserted"
+                "This statement fails on an inbox. Insert with `on conflict do nothing` instead, \
+                 and update the row if no row was inserted"
             }
             Self::Ctid => {
-                "It fails on an inbox. Stop the cleanup job, because the retention takes its \
-                 place, or let the statement use the key"
+                "This statement fails on an inbox. If it belongs to a cleanup job, stop that job, \
+                 because inboxd removes the expired rows. Otherwise, select the rows by their key"
             }
         }
     }
@@ -139,7 +140,10 @@ impl Search<'_> {
         if self.is_overridden {
             return Finding::warning(cause, kind.remedy());
         }
-        let remedy = format!("{}. --ignore-statements adopts regardless", kind.remedy());
+        let remedy = format!(
+            "{}. To adopt the table anyway, add --ignore-statements",
+            kind.remedy()
+        );
         Finding::change(cause, remedy)
     }
 
@@ -221,11 +225,11 @@ impl Search<'_> {
 fn used_earlier_warning(role: &Identifier, kind: BreakingKind) -> Finding {
     Finding::warning(
         format!(
-            "the role {role} has sent {}, but not just now",
+            "the role {role} has sent {} in the past, but not during this check",
             kind.description()
         ),
         format!(
-            "Make sure that no nightly job still does. {}",
+            "Make sure that no occasional job, such as a nightly one, still sends it. {}",
             kind.remedy()
         ),
     )
@@ -273,11 +277,13 @@ impl<'a> Visibility<'a> {
             Self::All { .. } => return None,
             Self::OwnOnly { login, .. } => {
                 let grant = sql!("grant pg_read_all_stats to {login}", login);
-                format!("those of other roles are hidden until you run `{grant}`")
+                format!("the statements of other roles are hidden until you run `{grant}`")
             }
             Self::NotInstalled => "pg_stat_statements is not installed".into(),
             Self::Unreadable { error } => format!("pg_stat_statements cannot be read: {error}"),
         };
-        Some(format!("A dry run cannot see them, because {cause}."))
+        Some(format!(
+            "inboxd cannot check all the statements in advance, because {cause}."
+        ))
     }
 }

@@ -37,8 +37,8 @@ pub(super) fn choose_key(
         [] if source.is_partitioned => wanted,
         [] => {
             return Err(Finding::change(
-                format!("it has no unique key on {}", format::tuple(wanted)),
-                "Create it, or choose another --key",
+                format!("the table has no unique key on {}", format::tuple(wanted)),
+                "Create a unique key on those columns, or name other columns with --key",
             ));
         }
         several => return Err(explain_ambiguous_key(several, table, invocation)),
@@ -46,7 +46,7 @@ pub(super) fn choose_key(
 
     let Some(key) = Key::new(table, columns) else {
         return Err(Finding::change(
-            "it has no unique key besides its time",
+            "the table has no unique key apart from the time column by which it is partitioned",
             "Name the columns that identify a message with --key",
         ));
     };
@@ -65,7 +65,8 @@ pub(super) fn check_other_keys(
     is_accepted: bool,
 ) -> Vec<Finding> {
     const CONSEQUENCES: &str = "`on conflict do nothing` silently skips a new message that \
-        violates it, and a migration that drops it has no effect on the partitions";
+                                violates this key, and a migration that drops the key has no \
+                                effect on the partitions";
 
     let mut found = Vec::new();
     for index in candidate_keys(source) {
@@ -75,12 +76,13 @@ pub(super) fn check_other_keys(
         let name = &index.name.name;
         let cause = format!("the unique key {name} will be enforced only within each partition");
         found.push(if is_accepted {
-            let remedy = format!("{CONSEQUENCES}. docs/adopting.md shows how to drop it later");
+            let remedy =
+                format!("{CONSEQUENCES}. See docs/adopting.md for how to drop the key later");
             Finding::warning(cause, remedy)
         } else {
             let remedy = format!(
-                "Drop that key before the adoption. If you keep it, {CONSEQUENCES}. To keep it, \
-                 for example because your ORM generates a new id for each row, add \
+                "Drop that key before the adoption. If you keep it, {CONSEQUENCES}. To keep the \
+                 key anyway, for example because your ORM generates a new id for each row, add \
                  --accept-differences"
             );
             Finding::change(cause, remedy)
@@ -185,7 +187,7 @@ fn check_columns_exist(table: &Parent, wanted: &[Identifier]) -> Result<(), Find
     };
     let names: Vec<&String> = table.columns.iter().map(|column| &column.name.0).collect();
     let cause = format!(
-        "part {} of --key is not one of its columns {}",
+        "name number {} in --key is not one of the table's columns {}",
         position + 1,
         format::tuple(&names)
     );
@@ -199,15 +201,16 @@ fn check_key_index(index: &Index, table: &Parent) -> Result<(), Finding> {
     } else if index.has_expressions {
         "is on an expression"
     } else if index.has_equal_nulls && is_nullable(index, table) {
-        "is nullable with `nulls not distinct`"
+        "is nullable and uses `nulls not distinct`"
     } else if index.has_other_equality {
-        "has an equality that inboxd cannot hash"
+        "uses a collation or an equality operator that inboxd cannot hash"
     } else {
         return Ok(());
     };
     Err(Finding::refusal(
-        format!("its key {} {flaw}", index.name),
-        "Add a plain unique key, and name it with --key",
+        format!("the unique key {} {flaw}", index.name),
+        "Add an ordinary unique key on the columns that identify a message, and name those \
+         columns with --key",
     ))
 }
 
@@ -215,35 +218,41 @@ fn check_key_index(index: &Index, table: &Parent) -> Result<(), Finding> {
 fn check_key_column(column: &Column, source: &Source) -> Result<(), Finding> {
     if source.inaccessible_columns.contains(&column.name) {
         return Err(Finding::refusal(
-            format!("its owner may not use the type of {}", column.name),
-            "Grant it `usage` on that type's schema",
+            format!(
+                "the table's owner is not allowed to use the type of the column {}",
+                column.name
+            ),
+            "Grant the owner `usage` on the schema of that type",
         ));
     }
 
     let flaw = if column.is_generated {
-        "is generated, and a trigger cannot read it"
+        "is generated, so inboxd's trigger cannot read it to detect duplicates"
     } else if source.unhashable_columns.contains(&column.name) {
-        "has an equality that inboxd cannot hash"
+        "uses a collation or an equality operator that inboxd cannot hash"
     } else {
         return Ok(());
     };
     Err(Finding::refusal(
-        format!("the column {} of its key {flaw}", column.name),
-        "Add a key on other columns, and name it with --key",
+        format!("the column {} of the message key {flaw}", column.name),
+        "Add a unique key on other columns, and name those columns with --key",
     ))
 }
 
 /// The finding for a table without a unique key. A partitioned table needs only `--key`, because
 /// its key need not be unique already.
 fn explain_missing_key(source: &Source) -> Finding {
-    let cause = "it has no unique key";
+    let cause = "the table has no unique key";
     if source.is_partitioned {
         Finding::change(
             cause,
             "Use --key to name the columns that identify a message",
         )
     } else {
-        Finding::refusal(cause, "Create one on the columns that identify a message")
+        Finding::refusal(
+            cause,
+            "Create a unique key on the columns that identify a message",
+        )
     }
 }
 
@@ -273,7 +282,11 @@ fn explain_ambiguous_key(indexes: &[Index], table: &Parent, invocation: &Command
         keys.join(" and ")
     );
     if commands.is_empty() {
-        return Finding::change(cause, "Add a plain unique key, and name it with --key");
+        return Finding::change(
+            cause,
+            "Add an ordinary unique key on the columns that identify a message, and name those \
+             columns with --key",
+        );
     }
     let remedy = format!(
         "Choose the key whose value is the same in every delivery of a message, and run {}",

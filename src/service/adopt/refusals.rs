@@ -15,8 +15,8 @@ use crate::service::{
 /// The largest table that can be partitioned by its ids. The attach reads it while inserts wait.
 const MAX_BYTES_BY_ID: i64 = 1_000_000;
 
-const MOVE_TO_CONSUMER: &str = "Do that work in the consumer";
-const CREATE_AGAIN: &str = "Remove it, and create it again after the adoption";
+const MOVE_TO_CONSUMER: &str = "Remove it, and do its work in the consumer instead";
+const CREATE_AGAIN: &str = "Drop that object, and create it again after the adoption";
 
 /// The reasons that lie in the table, its owner, and the objects that use it.
 pub(super) fn check_table(table: &Parent, source: &Source) -> Vec<Finding> {
@@ -32,8 +32,8 @@ pub(super) fn check_table(table: &Parent, source: &Source) -> Vec<Finding> {
 
     if !source.is_standalone {
         found.push(Finding::refusal(
-            "it is not a table of its own",
-            "Name a table that is not a view, a partition or part of an inheritance",
+            "the relation is not a standalone table",
+            "Specify a table that is not a view or a partition, and that does not use inheritance",
         ));
     }
 
@@ -42,12 +42,15 @@ pub(super) fn check_table(table: &Parent, source: &Source) -> Vec<Finding> {
 
     if table.forces_row_security {
         let cause = Defect::ForcedRowSecurity.to_string();
-        found.push(Finding::refusal(cause, "Stop forcing it on the owner"));
+        found.push(Finding::refusal(
+            cause,
+            "Run `alter table … no force row level security`",
+        ));
     }
     // An interrupted adoption has added the column itself.
     if table.day_column().is_some() && source.progress.is_none() {
         found.push(Finding::refusal(
-            "it has a column inbox_day of its own",
+            "the table already has a column named inbox_day, and inboxd needs that name",
             "Rename that column",
         ));
     }
@@ -63,18 +66,20 @@ pub(super) fn check_table(table: &Parent, source: &Source) -> Vec<Finding> {
 /// has a foreign key to a reference table.
 pub(super) fn check_citus(table: &Parent) -> Option<Finding> {
     const NEW_TABLE: &str = "a new table that is partitioned by UUIDv7 ids, distribute it, and \
-                             adopt that: see docs/scaling.md";
+                             adopt that table instead (see docs/scaling.md)";
     if !table.is_distributed() {
         return None;
     }
     if table.foreign_keys.is_empty() {
         return Some(Finding::refusal(
-            "Citus distributes it, and allows no guard on such a table",
+            "Citus distributes the table, and does not allow the guard trigger, which detects \
+             duplicates, on a distributed table",
             format!("Create {NEW_TABLE}"),
         ));
     }
     Some(Finding::refusal(
-        "Citus manages it, and the guard trigger does not work on such a table",
+        "Citus manages the table, and the guard trigger, which detects duplicates, does not work \
+         on such a table",
         format!(
             "If it is a local table, drop its foreign key {}. If it is distributed, create \
              {NEW_TABLE}",
@@ -90,8 +95,9 @@ fn check_constraints(table: &Parent) -> Vec<Finding> {
         if index.is_deferrable_or_exclusion {
             let name = &index.origin.name;
             found.push(Finding::refusal(
-                format!("its constraint {name} is deferrable, or an exclusion"),
-                "Neither can hold across days. Use an immediate unique key",
+                format!("the constraint {name} is deferrable, or is an exclusion constraint"),
+                "Such a constraint cannot be enforced across partitions. Replace it with a unique \
+                 key that is not deferrable",
             ));
         }
     }
@@ -106,7 +112,7 @@ fn check_create_privilege(table: &Parent) -> Option<Finding> {
     }
     let grant = remedy_sql::grant_create(&table.name.schema, &table.owner.name);
     Some(Finding::refusal(
-        "its owner may not create a table in its place",
+        "the table's owner is not allowed to create the partitioned table that replaces it",
         format!("Run `{grant}`"),
     ))
 }
@@ -133,16 +139,18 @@ pub(super) fn check_future_defects(table: &Parent, partition_by: PartitionBy) ->
 fn explain_defect(defect: &Defect) -> Finding {
     let cause = match defect {
         Defect::BeforeTriggers(triggers) => format!(
-            "its row trigger {} could drop or change messages, and would fire for duplicates",
+            "the row trigger {} could discard or change messages, and would also fire for \
+             duplicates",
             list_names(triggers)
         ),
         Defect::AfterTriggers(triggers) => format!(
-            "its trigger {} would fire when a duplicate's row moves to today",
+            "the trigger {} would fire whenever inboxd moves the stored row of a duplicate to \
+             today's partition",
             list_names(triggers)
         ),
         Defect::Rules(rules) => {
             format!(
-                "its rule {} would rewrite inserts or updates",
+                "the rule {} would rewrite inserts or updates",
                 list_names(rules)
             )
         }
@@ -163,7 +171,7 @@ pub(super) fn check_owner(table: &Parent) -> Option<Finding> {
         return None;
     }
     Some(Finding::refusal(
-        format!("it belongs to {}", table.owner.name),
+        format!("the table belongs to the role {}", table.owner.name),
         "Run inboxd as that role, or as a member of it",
     ))
 }
@@ -180,8 +188,11 @@ fn check_published_via_root(membership: &Membership) -> Option<Finding> {
         name
     );
     Some(Finding::change(
-        format!("the publication {name} would send each day under another name"),
-        format!("Run `{alter}`. That applies to all its partitioned tables"),
+        format!(
+            "the publication {name} would publish rows under the name of each daily partition, \
+             instead of the table's name"
+        ),
+        format!("Run `{alter}`. This setting applies to all partitioned tables in the publication"),
     ))
 }
 
@@ -201,8 +212,14 @@ pub(super) fn check_may_alter_publication(
         owner = table.owner.name
     );
     Some(Finding::change(
-        format!("the publication {name} would lose the table, because another role owns it"),
-        format!("Run `{alter}`, or run inboxd as a member of both owners"),
+        format!(
+            "the publication {name} would lose the table, because another role owns the \
+             publication"
+        ),
+        format!(
+            "Run `{alter}`, or run inboxd as a role that is a member of both the publication's \
+             owner and the table's owner"
+        ),
     ))
 }
 
@@ -210,38 +227,47 @@ fn explain_dependent(dependent: &Dependent) -> Finding {
     let name = &dependent.name;
     match dependent.kind {
         DependentKind::IncomingForeignKey => Finding::refusal(
-            format!("the foreign key {name} references it, and the rows of an inbox expire"),
-            "Give the consumer a table that nothing references",
+            format!(
+                "the foreign key {name} references the table, but the rows of an inbox are \
+                 removed when they expire"
+            ),
+            "Let the consumer record its messages in a table that no foreign key references",
         ),
         DependentKind::PartialConstraint => Finding::refusal(
-            format!("its constraint {name} is `not valid` or `no inherit`"),
-            "Make it hold for all rows",
+            format!("the constraint {name} is `not valid` or `no inherit`"),
+            "Validate the constraint, or create it again without `no inherit`",
         ),
         DependentKind::PartitionTrigger => Finding::refusal(
-            format!("{name} would not fire for the new days"),
+            format!("{name} would not fire for rows in the new partitions"),
             MOVE_TO_CONSUMER,
         ),
         DependentKind::UnqualifiedFunction => Finding::refusal(
-            format!("the function {name} depends on the search_path, and the guard has its own"),
+            format!(
+                "the function {name} depends on the search_path, but would be called from \
+                 inboxd's guard trigger, which has a different search_path"
+            ),
             format!("Run `alter function {name} set search_path from current`"),
         ),
         DependentKind::PartialPublication => Finding::refusal(
             format!(
-                "the publication {name} has a row filter or a column list, with which a \
-                 duplicate's row cannot move to today"
+                "the publication {name} has a row filter or a column list, which would prevent \
+                 inboxd from moving the stored row of a duplicate to today's partition"
             ),
-            "Publish whole rows, or only inserts",
+            "Remove the row filter or the column list, or publish only inserts",
         ),
         DependentKind::ForbiddenReference => Finding::refusal(
-            format!("its owner may not create the foreign key to {name} again"),
-            "Grant it `references` there",
+            format!(
+                "the table's owner is not allowed to create the foreign key to {name} on the new \
+                 partitioned table"
+            ),
+            "Grant the owner the `references` privilege on the referenced table",
         ),
         DependentKind::Rule => Finding::refusal(
-            format!("{name} would stay with the old table"),
+            format!("{name} would stay on the original table, and would not apply to the inbox"),
             CREATE_AGAIN,
         ),
         DependentKind::View => Finding::refusal(
-            format!("the view {name} would not see the new days"),
+            format!("the view {name} would not see the rows in the new partitions"),
             CREATE_AGAIN,
         ),
         DependentKind::User => Finding::refusal(
@@ -265,7 +291,10 @@ pub(super) fn check_partition_schema(
         return None;
     }
     Some(Finding::refusal(
-        format!("its indexes would exist twice in {schema}"),
+        format!(
+            "the indexes of the inbox and of the original table would have the same names in the \
+             schema {schema}"
+        ),
         "Choose another --partition-schema",
     ))
 }
@@ -286,7 +315,10 @@ pub(super) fn check_published_identity(
         return None;
     }
     Some(Finding::refusal(
-        format!("with a generated column, the publication {publication} needs a replica identity"),
+        format!(
+            "the table has a generated column and is in the publication {publication}, so it \
+             needs a replica identity"
+        ),
         format!("Make {key} the primary key"),
     ))
 }
@@ -300,9 +332,10 @@ pub(super) fn check_subscribers(source: &Source) -> Option<Finding> {
     let names = format::list(&source.publications);
     Some(Finding::change(
         format!("the publication {names} includes the table"),
-        "Give each subscriber the column `inbox_day date` before the adoption, and a cleanup of \
-         its own, because the drop of a day is not replicated. Debezium needs the recipe in \
-         docs/replication.md instead. Confirm with --subscribers-ready",
+        "Before the adoption, add the column `inbox_day date` to the table on each subscriber. \
+         Each subscriber also needs its own cleanup job, because dropping a partition is not \
+         replicated. For Debezium, follow the recipe in docs/replication.md instead. Then confirm \
+         with --subscribers-ready",
     ))
 }
 
@@ -311,22 +344,28 @@ pub(super) fn check_uuid_key(key: &Key, source: &Source) -> Option<Finding> {
     let uuid_count = key.columns.iter().filter(|column| column.is_uuid()).count();
     if uuid_count > 1 && key.id_column().is_none() {
         return Some(Finding::refusal(
-            format!("its key {key} has several UUIDs, and the rows would expire by one of them"),
-            "Rename the id of the message to message_id, or create the table with `partition by \
-             range` on that column. Or leave out --partition-by",
+            format!(
+                "the message key {key} has several UUID columns, and inboxd cannot tell which of \
+                 them should determine when a row expires"
+            ),
+            "Rename the column that holds the message's id to message_id, or create the table \
+             with `partition by range` on that column. Alternatively, leave out --partition-by",
         ));
     }
 
     let cause = if key.id_column().is_none() {
-        "its key has no UUID"
+        "the message key has no UUID column"
     } else if key.is_nullable() {
-        "its key can be null"
+        "the message key can be null"
     } else if source.unique_indexes.len() > 1 {
-        "it has further unique keys"
+        "the table has other unique keys besides the message key"
     } else if source.is_partitioned || source.bytes > MAX_BYTES_BY_ID {
-        "only a new table can be partitioned by its ids"
+        "the table is too large, or is already partitioned in another way"
     } else {
         return None;
     };
-    Some(Finding::refusal(cause, "Leave out --partition-by"))
+    Some(Finding::refusal(
+        cause,
+        "Such a table cannot be partitioned by UUIDv7 ids. Leave out --partition-by",
+    ))
 }

@@ -8,9 +8,9 @@ pub(super) fn note(server: &ServerState) -> Option<String> {
         return None;
     }
     Some(
-        "This server has a standby, and this command does not wait for it. If a dump or a long \
-         query there uses the table, replay stops until that is cancelled. Choose a time \
-         without one."
+        "This server has a standby, and this command does not wait for the standby. If a dump or \
+         a long query on the standby is using the table, WAL replay stops there until that dump \
+         or query is cancelled. Choose a time when none is running."
             .into(),
     )
 }

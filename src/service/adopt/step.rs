@@ -21,7 +21,7 @@ const ONLINE_TIMEOUT: Duration = Duration::from_secs(24 * 60 * 60);
 pub(super) const LOCK_RETRIES: usize = 50;
 
 /// The hint for a step that did not get its lock in any attempt.
-pub(super) const BUSY_HINT: &str = "Try again later, or allow a longer --lock-timeout";
+pub(super) const BUSY_HINT: &str = "Try again later, or set a longer --lock-timeout";
 
 #[derive(Serialize)]
 pub(crate) struct AdoptionStep {

@@ -26,9 +26,10 @@ pub(super) async fn check_retention(
         return Ok(None);
     }
     Ok(Some(Finding::change(
-        "it has rows, and no retention is given",
-        "Add --retention, such as `--retention 30d`, and make it longer than your longest replay. \
-         Older rows are dropped. If the table holds unfinished work, add --keep-while too",
+        "the table has rows, and no retention period was specified",
+        "Add --retention, such as `--retention 30d`, with a period that is longer than your \
+         longest redelivery or replay. Rows that are older than this period will be removed. If \
+         the table holds unfinished work, also add --keep-while",
     )))
 }
 
@@ -51,7 +52,11 @@ pub(super) async fn check_uuidv7_ids(
         return Ok(None);
     }
     Ok(Some(Finding::refusal(
-        format!("its column {id} has values that are not UUIDv7 ids of the past or the present"),
-        "Only such ids can be divided into days. Adopt an ordinary table without --partition-by",
+        format!(
+            "the column {id} has values that are not UUIDv7 ids, or whose timestamps are in the \
+             future"
+        ),
+        "inboxd cannot assign these values to daily partitions. Adopt an ordinary table without \
+         --partition-by instead",
     )))
 }

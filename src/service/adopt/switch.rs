@@ -114,7 +114,7 @@ impl Switch<'_> {
             leaf = leaf.name,
             key = key.names()
         );
-        let title = format!("index the key of {}", leaf.name);
+        let title = format!("create an index on the message key of {}", leaf.name);
         steps.push(AdoptionStep::online(
             title,
             self.table,
@@ -150,7 +150,7 @@ impl Switch<'_> {
             table = self.table.name
         );
         AdoptionStep::online(
-            "read the old rows once",
+            "read the existing rows once, to validate a check constraint",
             self.table,
             Part::Transaction(vec![validate]),
         )
@@ -171,7 +171,7 @@ impl Switch<'_> {
         }
 
         let title = format!(
-            "make {} an inbox, with the old table as its partition {old}",
+            "convert {} into an inbox, with the original table as its partition {old}",
             inbox.name()
         );
         let locked = self.locked_switch_sql(&old);

@@ -56,13 +56,13 @@ impl Traffic {
         has_failing_inserts || (has_rhythm && !has_ended)
     }
 
-    /// Returns a line such as `15 s: 1200 inserts, 3 updates or deletes`.
+    /// Returns a line such as `after 15 s: 1200 insert statements, 3 update or delete statements`.
     pub(super) fn summary(&self) -> String {
         format!(
-            "{} s: {}, {} updates or deletes",
+            "after {} s: {}, {}",
             self.elapsed.as_secs(),
-            format::count(self.inserts, "insert"),
-            self.others
+            format::count(self.inserts, "insert statement"),
+            format::count(self.others, "update or delete statement")
         )
     }
 

@@ -36,8 +36,9 @@ fn check_key_default(inbox: &Inbox) -> Option<Finding> {
         || columns.iter().all(|column| column.default.is_some());
     has_default.then(|| {
         Finding::warning(
-            "the key has a default, so only inserts that give its value are deduplicated",
-            "Make sure that consumers insert the id of the message",
+            "the message key has a default value, so duplicates are detected only if the insert \
+             supplies the key",
+            "Make sure that your consumers insert the id of each message explicitly",
         )
     })
 }
@@ -58,9 +59,9 @@ pub(super) fn check_unlogged(source: &Source) -> Option<Finding> {
             "a crash or a failover empties the unlogged table {}",
             format::list(&names)
         ),
-        "Its messages would then be processed again. To prevent that, run `alter table … set \
-         logged` first, which blocks inserts while it rewrites the table. New partitions are \
-         always logged, so they write WAL",
+        "The table's messages would then be processed again if they are redelivered. To prevent \
+         that, run `alter table … set logged` first, which blocks inserts while it rewrites the \
+         table. New partitions are always logged, so they write WAL",
     ))
 }
 
@@ -69,19 +70,21 @@ fn check_own_partitions(inbox: &Inbox, source: &Source) -> Vec<Finding> {
     let mut found = Vec::new();
     if source.is_partitioned {
         let remedy = if source.has_partman {
-            "Delete its row in pg_partman's part_config first, or run_maintenance() will fail"
+            "First delete the table's row from pg_partman's part_config, or run_maintenance() \
+             will fail"
         } else {
-            "Stop whatever creates and drops its partitions"
+            "Stop the job or extension that creates and drops the table's partitions"
         };
-        let cause = "it has partitions of its own, which an undo does not bring back";
+        let cause = "the table is already partitioned, and `inboxd adopt --undo` will not restore \
+                     its current partitions";
         found.push(Finding::warning(cause, remedy));
     }
 
     for column in &source.time_columns {
         if !inbox.key.names().contains(column) {
             found.push(Finding::warning(
-                format!("{column} is not part of the key"),
-                "Make sure that a row which differs only in it is a duplicate",
+                format!("the time column {column} is not part of the message key"),
+                "Make sure that two rows which differ only in that column are the same message",
             ));
         }
     }
@@ -128,12 +131,12 @@ fn check_updates(source: &Source) -> Option<Finding> {
     }
     Some(Finding::warning(
         format!(
-            "its rows are updated again and again: {} for {}",
+            "the table's rows are updated unusually often: {} for {}",
             format::count(format::round_number(source.updated_rows), "update"),
             format::count(format::round_number(source.inserted_rows), "insert"),
         ),
-        "Do not adopt a table of checkpoints or offsets. An update does not renew a row, which \
-         expires with the day of its insert",
+        "Do not adopt a table that stores checkpoints or offsets. An update does not extend the \
+         life of a row, which expires with the partition into which it was inserted",
     ))
 }
 
@@ -143,9 +146,10 @@ fn check_rails(inbox: &Inbox, source: &Source) -> Option<Finding> {
         return None;
     }
     Some(Finding::warning(
-        "this is a Rails database, where `insert(row).any?` would skip every message",
-        "Set `self.primary_key` and `self.ignored_columns = [\"inbox_day\"]`, and use \
-         `create!` with a rescue of `RecordNotUnique`: see docs/orms.md",
+        "this is a Rails database, and after the adoption, code that tests `insert(row).any?` \
+         would skip every message",
+        "In the model, set `self.primary_key` and `self.ignored_columns = [\"inbox_day\"]`. \
+         Insert with `create!`, and rescue `RecordNotUnique`. See docs/orms.md",
     ))
 }
 
@@ -160,8 +164,8 @@ fn check_publications(inbox: &Inbox, source: &Source) -> Vec<Finding> {
             .any(|membership| membership.publication == *name && !membership.is_via_root);
         if !is_reported_as_change {
             found.push(Finding::warning(
-                format!("the publication {name} will not suit a subscriber"),
-                format!("{risk}. docs/replication.md has the remedy"),
+                format!("the publication {name} can break its subscribers after the adoption"),
+                format!("{risk}. See docs/replication.md for the remedy"),
             ));
         }
     }
@@ -170,16 +174,17 @@ fn check_publications(inbox: &Inbox, source: &Source) -> Vec<Finding> {
 
 /// What the operator must know even without a dry run: what expires, and what consumers notice.
 pub(super) fn consequences(inbox: &Inbox) -> Vec<String> {
-    let mut consequences = vec![expiry_note(inbox, "The old table")];
+    let mut consequences = vec![expiry_note(inbox, "The original table")];
     if inbox.partition_by == PartitionBy::InboxDay {
         consequences.push(
-            "It gets the column inbox_day. Leave that out of your models and inserts \
-             (docs/orms.md). A prepared `select *` fails until it is prepared again."
+            "The table gains the column inbox_day. Leave that column out of your models and \
+             inserts (see docs/orms.md). A prepared `select *` fails until it is prepared again."
                 .into(),
         );
     } else if let Some(id) = &inbox.parent.range_column {
         consequences.push(format!(
-            "It is partitioned by the time in {id}, which must be a UUIDv7. There is no --undo."
+            "The table will be partitioned by the timestamp in {id}, so every value of that \
+             column must be a UUIDv7. You cannot convert the table back with --undo."
         ));
     }
     consequences
@@ -195,15 +200,17 @@ pub(super) fn notes(
     let mut notes = Vec::new();
     if source.updated_rows > 0 && inbox.policy().keep_while.is_none() {
         notes.push(
-            "An update does not renew a row. If the table holds unfinished work, keep that with a \
-             condition, such as `--keep-while \"done_at is null\"`."
+            "An update does not extend the life of a row. If the table holds unfinished work, \
+             protect those rows from removal with a condition, such as `--keep-while \"done_at is \
+             null\"`."
                 .into(),
         );
     }
     if source.bytes > LARGE_TABLE_BYTES {
         notes.push(format!(
-            "The new days need disk space beside the old table. If that holds one retention, \
-             expect {} more, and the indexes, until it has expired.",
+            "The new partitions need disk space in addition to the original table, until that \
+             table is removed. If it holds the messages of one retention period, expect to need \
+             another {}, plus space for indexes.",
             format::bytes(source.bytes)
         ));
     }
@@ -214,12 +221,12 @@ pub(super) fn notes(
 
     if !inbox.parent.related_tables.is_empty() {
         notes.push(format!(
-            "Because of a foreign key, creating or removing a day locks {} for up to 100 ms.",
+            "Because of a foreign key, creating or removing a partition locks {} for up to 100 ms.",
             format::list(&inbox.parent.related_tables)
         ));
     }
     notes.push(format!(
-        "`pg_dump -n` needs the schemas {} and inboxd too.",
+        "If you dump selected schemas with `pg_dump -n`, also include the schemas {} and inboxd.",
         inbox.policy().partition_schema
     ));
     notes
@@ -240,22 +247,25 @@ fn guard_notes(
         .collect();
     if !keys.is_empty() {
         notes.push(format!(
-            "Each day has its own keys, so the table loses {}. A duplicate raises 23505 with \
-             another name, and a migration that names such a key fails. For that migration, run \
-             {undo}, migrate, and adopt again.",
+            "Each partition has its own unique keys, so the table itself loses {}. A unique \
+             violation (SQLSTATE 23505) then reports a different constraint name, and a migration \
+             that refers to such a key by name fails. To apply such a migration, run {undo}, \
+             migrate, and adopt the table again.",
             format::list(&keys)
         ));
     }
 
     if let Some(days) = inbox.policy().partition_count() {
         notes.push(format!(
-            "A `select` by the key needs {days} index lookups in place of one, one for each day. \
-             If consumers select before they insert, let the insert alone decide."
+            "A `select` by the message key needs {days} index lookups instead of one, because it \
+             searches every partition. If your consumers select before they insert, remove the \
+             `select` and use the result of the insert."
         ));
     }
     notes.push(format!(
-        "Each inserted message holds a lock until its commit. Keep all open batches together \
-         under {} messages (max_locks_per_transaction × max_connections), or they fail with 53200.",
+        "Each inserted message holds a lock until its transaction ends. Keep the total across all \
+         open transactions under {} messages (max_locks_per_transaction × max_connections), or \
+         inserts fail with SQLSTATE 53200 (out of shared memory).",
         server.locks_per_connection * server.connections
     ));
     notes
@@ -264,7 +274,9 @@ fn guard_notes(
 /// The note on when messages are removed. `subject` names the table that holds the existing rows.
 pub(super) fn expiry_note(inbox: &Inbox, subject: &str) -> String {
     let Some(retention) = inbox.policy().retention else {
-        return "The retention is unknown, so nothing will expire. Add --retention.".into();
+        return "The retention period is unknown, so nothing will expire. To set it, add \
+                --retention."
+            .into();
     };
     let retention = format::duration(retention);
     let removed = match inbox.policy().on_expiry {
@@ -272,7 +284,8 @@ pub(super) fn expiry_note(inbox: &Inbox, subject: &str) -> String {
         OnExpiry::Keep => "detached",
     };
     format!(
-        "Messages expire after {retention} (--retention), so stop your cleanup job. {subject} is \
-         {removed} with all its rows {retention} after it has taken its last one."
+        "Messages expire after {retention} (--retention), so stop your cleanup job. {subject} \
+         expires {retention} after it stops accepting new rows, and is then {removed} with all \
+         its rows."
     )
 }

@@ -89,7 +89,7 @@ impl Watch<'_> {
         self.install(session, Events::AllChanges, length).await?;
         let seconds = length.as_secs();
         progress(&format!(
-            "watch the consumers' statements for {seconds} s (--watch)"
+            "observe the consumers' statements for {seconds} s (--watch)"
         ));
         let traffic = self
             .record_traffic(session, search, length, progress)
@@ -103,7 +103,8 @@ impl Watch<'_> {
         removal?;
 
         let summary = format!(
-            "  {}. Jobs that did not run in this time were not checked.\n{warnings}",
+            "  {}. Jobs that did not run during this observation period were not \
+             checked.\n{warnings}",
             traffic.summary()
         );
         progress(summary.trim_end());
@@ -184,7 +185,7 @@ when (clock_timestamp() < {deadline}) execute function {function}()",
         );
 
         let step = AdoptionStep::exclusive(
-            "begin the watch",
+            "add the temporary trigger that observes statements",
             self.table,
             self.lock_timeout,
             self.create_objects_sql(),
@@ -250,7 +251,7 @@ when (clock_timestamp() < {deadline}) execute function {function}()",
                 names = self.sequence_names()
             ),
         ];
-        let title = format!("remove the watch from {table}");
+        let title = format!("remove the temporary trigger inboxd_watch from {table}");
         let before_lock = Vec::new();
         let step =
             AdoptionStep::exclusive(title, self.table, self.lock_timeout, before_lock, remove);
@@ -312,13 +313,15 @@ fn explain_no_insert(length: Duration) -> Finding {
         .clamp(MIN_LONGER_WATCH_MINUTES, max_minutes);
     Finding::change(
         format!(
-            "it got no insert in {} s, so nothing is known about the consumers' statements",
+            "the table received no insert in {} s, so inboxd could not check the consumers' \
+             statements",
             length.as_secs()
         ),
         format!(
-            "Watch for longer than the consumers pause, as with `--watch {longer_minutes}m`. If \
-             you have checked that they use no conflict target, no upsert and no `ctid`, add \
-             `--watch 0s`"
+            "Choose an observation period that is longer than your consumers' longest pause, such \
+             as `--watch {longer_minutes}m`. If you have checked yourself that they use no \
+             conflict target, no upsert and no `ctid`, skip the observation period with `--watch \
+             0s`"
         ),
     )
 }

@@ -55,15 +55,21 @@ impl Usage {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, strum::Display)]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum Recommendation {
-    #[strum(to_string = "No: at this size you do not need inboxd.")]
+    #[strum(to_string = "you do not need inboxd for a table of this size.")]
     No,
-    #[strum(to_string = "Yes, if the cleanup, the vacuum or the WAL of this table is in your way.")]
+    #[strum(
+        to_string = "use inboxd if this table's cleanup job, vacuum or WAL volume is a problem."
+    )]
     Yes,
     #[strum(
-        to_string = "Yes for its vacuum and its WAL. To save most of its reads too, add memory."
+        to_string = "use inboxd to reduce this table's vacuum work and WAL volume. To avoid most \
+                     of its reads as well, add memory to shared_buffers."
     )]
     YesWithMoreMemory,
-    #[strum(to_string = "Unknown: the table has no statistics. Run `analyze` on it first.")]
+    #[strum(
+        to_string = "none, because the table has no statistics. Run `analyze` on the table, and \
+                     repeat the dry run."
+    )]
     Unknown,
 }
 
@@ -98,7 +104,8 @@ pub(super) async fn assess(
 /// rows do not count, because one `delete` would remove them for good.
 fn recommend(usage: &Usage, volume: Volume, partition_by: PartitionBy) -> Worth {
     let size = format!(
-        "The table has about {}. That is {} a day, or {} in {}.",
+        "The table has about {}. It receives an estimated {} rows a day, or {} in a retention \
+         period of {}.",
         format::count(round_number(usage.rows), "row"),
         round_number(volume.per_day),
         round_number(volume.retained_messages()),
@@ -114,14 +121,14 @@ fn recommend(usage: &Usage, volume: Volume, partition_by: PartitionBy) -> Worth 
             recommendation = memory.recommendation;
             reasons.extend(memory.reasons);
         }
-        reasons.push("docs/performance.md shows what an inbox saves, and what it costs.".into());
+        reasons.push("See docs/performance.md for what an inbox saves and what it costs.".into());
         Worth {
             recommendation,
             reasons,
         }
     } else if usage.is_analyzed || usage.table_bytes < SMALL_TABLE_BYTES {
-        let advice =
-            "A nightly DELETE is simpler, and inserts are faster: see docs/alternatives.md.";
+        let advice = "An ordinary table with a nightly DELETE is simpler, and its inserts are \
+                      faster. See docs/alternatives.md.";
         Worth {
             recommendation: Recommendation::No,
             reasons: vec![size, advice.into()],
@@ -139,13 +146,18 @@ fn recommend(usage: &Usage, volume: Volume, partition_by: PartitionBy) -> Worth 
 /// ordinary table does not.
 fn weigh_memory(volume: Volume, shared_buffers_bytes: i64) -> Worth {
     let mut reasons = vec![format!(
-        "With random keys, an inbox needs about {} of shared_buffers, for today's index and the \
-         filter. The server has {} for all its tables.",
+        "With random message keys, an inbox needs about {} of shared_buffers, for the index of \
+         today's partition and for the duplicate filter, which holds hashes of older keys. The \
+         server has {} of shared_buffers for all its tables.",
         format::bytes(volume.inbox_bytes()),
         format::bytes(shared_buffers_bytes),
     )];
     if volume.inbox_bytes() > shared_buffers_bytes {
-        reasons.push("With far too little, an inbox can read more than an ordinary table.".into());
+        reasons.push(
+            "With far less memory than it needs, an inbox can read more pages than an ordinary \
+             table."
+                .into(),
+        );
         return Worth {
             recommendation: Recommendation::YesWithMoreMemory,
             reasons,
@@ -154,8 +166,8 @@ fn weigh_memory(volume: Volume, shared_buffers_bytes: i64) -> Worth {
 
     if volume.ordinary_index_bytes() <= shared_buffers_bytes {
         reasons.push(format!(
-            "The index of an ordinary table needs about {}, which fits too. So the gain is \
-             mostly in writes and WAL.",
+            "The index of an ordinary table needs about {}, which also fits into shared_buffers. \
+             An inbox would therefore mostly save writes and WAL, rather than reads.",
             format::bytes(volume.ordinary_index_bytes()),
         ));
     }
@@ -228,7 +240,7 @@ mod tests {
             let reasons = worth.reasons.join(" ");
             assert_eq!(worth.recommendation, expected, "{reasons}");
             assert_eq!(
-                reasons.contains("which fits too"),
+                reasons.contains("which also fits"),
                 is_index_in_memory,
                 "{reasons}"
             );

@@ -54,7 +54,7 @@ pub(super) async fn ask_and_adopt(context: &Context, options: &Adopt) -> Result<
     print_note(text);
     if !options.yes && !plan.is_done() {
         let name = &adoption.name;
-        confirm(format!("--dry-run shows the details. Adopt {name}?")).await?;
+        confirm(format!("For more details, use --dry-run. Adopt {name}?")).await?;
     }
 
     let mut session = context.database.connect().await?;
@@ -76,14 +76,19 @@ async fn plan_adoption(adoption: &Adoption) -> Result<AdoptionPlan> {
 
 /// The last lines of a successful adoption.
 pub(super) fn next_steps(adoption: &Adoption, snapshot: &Snapshot) -> String {
-    let mut text = String::from("Keep the inbox ready with `inboxd serve`.");
+    let mut text = String::from(
+        "Run `inboxd serve` to keep creating new partitions and removing expired ones.",
+    );
     // A UUIDv7 inbox keeps its real key, so it has no undo.
     let has_undo = snapshot
         .inboxes
         .iter()
         .any(|inbox| inbox.partition_by == PartitionBy::InboxDay);
     if has_undo {
-        text += &format!("\nTo go back, run {}.", adoption.undo_command());
+        text += &format!(
+            "\nTo convert the inbox back to an ordinary table, run {}.",
+            adoption.undo_command()
+        );
     }
     text
 }
@@ -102,7 +107,7 @@ pub(super) async fn undo(context: &Context, options: &Adopt) -> Result<Output> {
     if !report.notes.is_empty() {
         print_note(text);
         if !options.yes && std::io::stdin().is_terminal() {
-            confirm(format!("Make {name} an ordinary table?")).await?;
+            confirm(format!("Convert {name} back to an ordinary table?")).await?;
         }
     }
 
@@ -128,7 +133,7 @@ async fn choose_table(context: &Context, options: &Adopt) -> Result<QualifiedNam
     match context.scope.named_tables().as_slice() {
         [] => {}
         [name] => return Ok(name.clone()),
-        _ => bail!("the settings name several tables: add --inbox"),
+        _ => bail!("the settings name several tables: choose one with --inbox"),
     }
 
     // `public.inbox` comes first even if it is an ordinary table. Otherwise the repetition of its
@@ -150,10 +155,10 @@ async fn choose_table(context: &Context, options: &Adopt) -> Result<QualifiedNam
         );
     }
     match inboxes.as_slice() {
-        [] => bail!("there is no table {name}: name yours with --inbox"),
+        [] => bail!("there is no table {name}: specify your table with --inbox"),
         [only] => Ok(only.clone()),
         several => bail!(
-            "there are several inboxes: add --inbox with one of {}",
+            "the database has several inboxes ({}): choose one with --inbox",
             format::list(several)
         ),
     }
@@ -198,13 +203,14 @@ async fn prepare_undo(context: &Context, options: &Adopt) -> Result<Undo> {
     })
 }
 
-/// Says whether the table is ready and lists the findings. If it is, also lists what changes.
+/// Says whether the table is ready and what is still unchecked, and lists the findings. If it is
+/// ready, also lists what changes.
 fn summarize(adoption: &Adoption, plan: &AdoptionPlan) -> String {
-    let mut text = format!(
-        "{}\n{}",
-        readiness_text(adoption, plan),
-        plan.report.findings_text()
-    );
+    let mut text = readiness_text(adoption, plan);
+    if let Some(watch) = &plan.watch {
+        text += &format!(" {watch}");
+    }
+    text += &format!("\n{}", plan.report.findings_text());
     if plan.report.is_ready() && !plan.consequences.is_empty() {
         text += "\nWhat changes:\n";
         for consequence in &plan.consequences {
@@ -218,35 +224,42 @@ fn readiness_text(adoption: &Adoption, plan: &AdoptionPlan) -> String {
     let name = &adoption.name;
     let key = format::tuple(&plan.key);
     if plan.is_done() {
-        return format!("{name} is already an inbox. Its key is {key}.");
+        return format!("{name} is already an inbox. Its message key is {key}.");
     }
 
     let mut text = match plan.report.readiness {
-        Readiness::Ready => format!("{name} is ready to be adopted."),
-        Readiness::ReadyAfterChanges => {
-            format!("{name} is ready to be adopted after these changes.")
+        Readiness::Ready => {
+            format!("The definition of {name} allows its conversion into an inbox.")
         }
-        Readiness::Refused => format!("{name} is refused: it cannot be adopted."),
+        Readiness::ReadyAfterChanges => {
+            format!("{name} cannot be converted into an inbox until you make the changes below.")
+        }
+        Readiness::Refused => {
+            format!("{name} cannot be converted into an inbox, for the reasons listed below.")
+        }
     };
     if !plan.key.is_empty() {
         text += &format!(
-            " Its key is {key}, and its size {}.",
+            " The table's message key is {key}, and its size is {}.",
             format::bytes(plan.bytes)
         );
     }
     text
 }
 
-/// The text of the dry run: the summary, what it cannot know, the notes and the steps.
+/// The text of the dry run: the recommendation, the summary, the notes and the steps.
 fn explain_adoption(adoption: &Adoption, plan: &AdoptionPlan, options: &Adopt) -> String {
-    let mut text = summarize(adoption, plan);
-    if let Some(watch) = &plan.watch {
-        text += &format!("\n{watch}\n");
+    let mut text = String::new();
+    if let Some(worth) = &plan.worth {
+        text += &format!("Recommendation: {} ", worth.recommendation);
     }
+    text += &summarize(adoption, plan);
     text += &plan.report.notes_text();
 
-    if let Some(worth) = &plan.worth {
-        text += &format!("\nIs it worth it? {}\n", worth.recommendation);
+    if let Some(worth) = &plan.worth
+        && !worth.reasons.is_empty()
+    {
+        text += "\nReasons for the recommendation:\n";
         for reason in &worth.reasons {
             text += &format!("  - {reason}\n");
         }
@@ -265,7 +278,7 @@ fn explain_steps(plan: &AdoptionPlan, options: &Adopt) -> String {
         text += &format!("  {}. {}", index + 1, step.title);
         if step.is_exclusive {
             text += &format!(
-                " (inserts wait up to {} ms)",
+                " (inserts wait for up to {} ms per attempt)",
                 options.lock_timeout.as_millis()
             );
         }
@@ -279,9 +292,11 @@ fn explain_steps(plan: &AdoptionPlan, options: &Adopt) -> String {
 
 fn explain_undo(name: &QualifiedName, report: &Report) -> String {
     let answer = match report.readiness {
-        Readiness::Ready => "is ready to become an ordinary table",
-        Readiness::ReadyAfterChanges => "can become an ordinary table after these changes",
-        Readiness::Refused => "is refused: it cannot become an ordinary table",
+        Readiness::Ready => "is ready to be converted back to an ordinary table",
+        Readiness::ReadyAfterChanges => {
+            "can be converted back to an ordinary table only after these changes"
+        }
+        Readiness::Refused => "cannot be converted back to an ordinary table",
     };
     format!("{name} {answer}.\n{report}")
 }
@@ -292,8 +307,9 @@ fn explain_undone(name: &QualifiedName, undone: &Undone) -> String {
     }
 
     let mut text = format!(
-        "{name} is an ordinary table. Nothing expires in it, so start your cleanup job again. If \
-         the database has no other inbox, stop `inboxd serve`: see docs/adopting.md."
+        "{name} is an ordinary table. inboxd no longer removes its old rows, so start your \
+         cleanup job again. If the database has no other inbox, stop `inboxd serve`. See \
+         docs/adopting.md for details."
     );
     if !undone.differences.is_empty() {
         text += "\nYou have accepted these differences:";
@@ -302,7 +318,7 @@ fn explain_undone(name: &QualifiedName, undone: &Undone) -> String {
         text += &format!("\n  - {difference}");
     }
     if let Some(command) = &undone.adopt_again {
-        text += &format!("\nTo adopt it again with the same policy, run `{command}`.");
+        text += &format!("\nTo adopt the table again with the same policy, run `{command}`.");
     }
     text
 }
@@ -322,7 +338,7 @@ async fn confirm(question: String) -> Result<()> {
     let is_yes = matches!(answer.trim().to_lowercase().as_str(), "y" | "yes");
     ensure!(
         is_yes,
-        "nothing was changed. Add --yes to go on without this question"
+        "nothing was changed. To continue without being asked for confirmation, add --yes"
     );
     Ok(())
 }

@@ -11,32 +11,35 @@ use crate::service::{
     plan::MAX_FORECAST_DAYS,
 };
 
-/// Keeps the daily partitions of PostgreSQL inbox tables, so that every message is processed once.
+/// Manages the daily partitions of PostgreSQL inbox tables, so that every message is processed
+/// once.
 #[derive(Parser)]
 #[command(
     name = "inboxd",
     version,
     after_help = "Examples:
-  inboxd serve --embedded    try it, with a private PostgreSQL
+  inboxd serve --embedded    try inboxd with a private PostgreSQL server
 
   export DATABASE_URL=postgres://user:password@host/database
   inboxd init                create the table public.inbox, ready for inserts
-  inboxd serve               keep its partitions, and show them at http://127.0.0.1:8087"
+  inboxd serve               maintain it, and serve the web UI at http://127.0.0.1:8087"
 )]
 pub(super) struct Arguments {
-    /// Configuration file (TOML). Without one, each inbox uses the policy stored in the database.
+    /// The configuration file (TOML). Without a file, each inbox uses the policy that is stored in
+    /// the database.
     #[arg(long, short, global = true, env = "INBOXD_CONFIG", value_name = "FILE")]
     pub(super) config: Option<PathBuf>,
 
-    /// One of the configured databases. Without it, serve, init, run, plan and status cover all.
+    /// The configured database to work on, if there are several. By default, the commands serve,
+    /// init, run, plan and status work on all of them.
     #[arg(long, global = true, value_name = "NAME")]
     pub(super) database: Option<String>,
 
-    /// Print JSON instead of text, also for errors and the log.
+    /// Print results, errors and log lines as JSON instead of text.
     #[arg(long, global = true)]
     pub(super) json: bool,
 
-    /// Your reason for this command. It is recorded in the history.
+    /// Your reason for running this command, which is recorded in the history.
     #[arg(long, global = true, value_name = "TEXT")]
     pub(super) reason: Option<String>,
 
@@ -46,7 +49,9 @@ pub(super) struct Arguments {
 
 #[derive(Subcommand)]
 pub(super) enum Command {
-    /// Create the inbox tables and their partitions. It is safe to run this again.
+    /// Create the inbox tables and their partitions.
+    ///
+    /// It is safe to run this command again.
     #[command(after_help = "Examples:
   inboxd init
   inboxd init --inbox billing_inbox --retention 30d")]
@@ -61,25 +66,37 @@ pub(super) enum Command {
         #[command(flatten)]
         settings: Settings,
     },
-    /// Maintain the partitions on a schedule, and serve the web page, the HTTP API and metrics.
+    /// Run the inboxd service.
     ///
-    /// It stores the settings of the configuration file and the variables once for each inbox.
+    /// The service maintains the partitions on a schedule, and serves the web UI, the HTTP API and
+    /// the metrics.
+    ///
+    /// If the configuration file or the environment variables have settings for an inbox, the
+    /// service stores them in the policy of that inbox once after it starts.
     Serve(Serve),
-    /// Create missing partitions and remove expired ones, once.
+    /// Perform a single maintenance run.
     ///
-    /// It first stores the settings of the configuration file and the variables. The exit code is 1
-    /// if the health status is failing, if a setting was not stored, or if a partition for today or
-    /// tomorrow is missing.
+    /// The maintenance run first stores the settings from the configuration file and the
+    /// environment variables in the policy of each inbox. It then creates missing partitions and
+    /// removes expired ones.
+    ///
+    /// The exit code is 1 if the health status is failing, if a setting could not be stored, or if
+    /// the partition for today or tomorrow is missing.
     Run(Table),
-    /// Show the policy of an inbox, or change it with flags.
+    /// Show or change the policy of an inbox.
     ///
-    /// The policy is stored in the database. A running service follows a change within seconds.
+    /// The policy is the set of rules by which inboxd maintains an inbox, such as its retention
+    /// period. It is stored in the database. To change a value, pass its flag. A running inboxd
+    /// service applies the change within seconds.
     #[command(after_help = "Examples:
   inboxd policy
   inboxd policy --inbox orders --retention 30d --reason \"longer replays\"
   inboxd policy --all --ahead 14")]
     Policy(Policy),
-    /// Show what a run would do with these settings. Changes nothing.
+    /// Show what a maintenance run would do.
+    ///
+    /// Pass a policy flag, such as `--retention`, to preview its effect. This command changes
+    /// nothing.
     #[command(after_help = "Example:
   inboxd plan --days 30 --retention 14d")]
     Plan {
@@ -94,12 +111,16 @@ pub(super) enum Command {
         #[command(flatten)]
         settings: Settings,
     },
-    /// Show the inboxes and their problems.
+    /// Show the health status and the problems of each inbox.
     ///
-    /// The exit code is 0 if all inboxes are healthy, 1 for a warning, 2 if inserts fail or
-    /// messages can be lost, and 3 if the arguments or settings are wrong.
+    /// The exit code is 0 if all inboxes are healthy, and 1 if there is a warning. It is 2 if
+    /// inserts fail, or if messages can be lost or processed twice. It is 3 if the arguments or
+    /// settings are invalid.
     Status,
-    /// Show what happened: problems, repairs, runs, changes of policy, and operators' commands.
+    /// Show the history of events.
+    ///
+    /// The history records problems, repairs, maintenance runs, policy changes and the commands of
+    /// operators.
     #[command(after_help = "Example:
   inboxd history --inbox orders --limit 200")]
     History {
@@ -111,35 +132,49 @@ pub(super) enum Command {
         #[arg(long, default_value_t = 50, value_name = "N")]
         limit: u32,
     },
-    /// Keep the partition of a day, even if it has expired.
+    /// Keep a partition beyond the retention period.
     ///
-    /// If a message of the held day is delivered again, its row still moves to today's partition.
+    /// This retention hold lasts until you release it. It does not keep every row in place: if a
+    /// message in the partition is delivered again, its row still moves to today's partition.
     #[command(after_help = "Example:
   inboxd hold 2026-12-21 --reason \"audit of the December orders\"")]
     Hold(OnDay),
-    /// End the hold on a day, so that its partition is removed when it expires.
+    /// Release the retention hold on a partition.
+    ///
+    /// The partition is then removed as usual after it has expired.
     Release(OnDay),
-    /// Accept lost or doubled messages, or dismiss the warning about a publication.
+    /// Acknowledge a problem, so that it is no longer reported.
     ///
-    /// If a lost message is delivered again, it is processed a second time.
+    /// You can acknowledge lost messages, messages that were processed twice, a policy change that
+    /// removes more data, or the warning about a publication. If a lost message is delivered again,
+    /// it is processed a second time.
     ///
-    /// Acknowledge a publication only if its readers ignore the inbox. A reader of its rows, such
-    /// as Debezium, needs the steps in docs/replication.md, or its events end in silence.
+    /// Acknowledge a publication only if all of its readers ignore the inbox. If a reader such as
+    /// Debezium uses the rows of the inbox, follow the steps in docs/replication.md instead.
+    /// Otherwise, that reader stops receiving events for the inbox, without any error.
     #[command(after_help = "Examples:
   inboxd acknowledge 2026-12-21 --reason \"dropped by mistake, no backup\"
   inboxd acknowledge --doubled --reason \"refunded the double payments\"
   inboxd acknowledge --policy --reason \"7 days are enough\"
   inboxd acknowledge --publication search --reason \"it reads only the table products\"")]
     Acknowledge(Acknowledge),
-    /// Reinstall the guard trigger and rebuild the duplicate filter, while consumers keep working.
+    /// Reinstall the guard trigger and rebuild the duplicate filter.
     ///
-    /// Use it after rows have bypassed the trigger, as in a move to another server. It repairs all
-    /// inboxes unless one is named, even during a pause. Inserts are slower until the filter is
-    /// built. The exit code is 1 if the build fails, or if the health status is failing.
+    /// The guard trigger detects duplicates across partitions, and the duplicate filter is the
+    /// table of key hashes that makes this check fast. Use this command after rows have bypassed
+    /// the trigger, for example in a move to another server.
+    ///
+    /// Consumers can continue to work, but their inserts are slower until the filter has been
+    /// rebuilt. The command repairs all inboxes unless you pass `--inbox`, and also works while
+    /// maintenance is paused.
+    ///
+    /// The exit code is 1 if the filter could not be rebuilt, or if the health status is failing.
     #[command(after_help = "Example:
   inboxd repair --inbox orders --reason \"moved to the new server\"")]
     Repair(Choice),
-    /// Pause maintenance. Inserts are not affected.
+    /// Pause maintenance for a given time.
+    ///
+    /// The pause applies to all inboxes in the database. Inserts are not affected.
     #[command(after_help = "Example:
   inboxd pause --for 2h --reason \"database upgrade\"")]
     Pause {
@@ -149,61 +184,70 @@ pub(super) enum Command {
     },
     /// Resume maintenance after a pause.
     Resume,
-    /// Show whether a message was processed, or forget it. Searches all inboxes unless one is
-    /// named.
+    /// Show whether a message was processed, or forget it.
     ///
-    /// The exit code is 1 if the message is unknown.
+    /// The command searches all inboxes unless you pass `--inbox`. The exit code is 1 if the
+    /// message is not found.
     #[command(after_help = "Examples:
   inboxd message evt_1042
-  inboxd message billing evt_1042    a key of two columns
+  inboxd message billing evt_1042    for a key of two columns
   inboxd message evt_1042 --forget --reason \"replay from the dead-letter queue\"")]
     Message {
         /// The message's key: one value for each key column, in the order of the columns.
         #[arg(value_name = "KEY", required = true, allow_negative_numbers = true)]
         key: Vec<String>,
 
-        /// Delete the message's row, so that its next delivery is processed again. Needs --reason.
+        /// Delete the message's row, so that its next delivery is processed again. Requires
+        /// `--reason`.
         #[arg(long, requires = "reason")]
         forget: bool,
 
         #[command(flatten)]
         choice: Choice,
     },
-    /// Turn a table that is in use into an inbox. Consumers keep inserting.
+    /// Convert an existing table into an inbox, in place.
     ///
-    /// It asks for confirmation, and then watches the consumers. It stops if they send a statement
-    /// that would fail on an inbox, or no insert at all. A table with rows needs --retention. It
-    /// can be interrupted and run again, and --undo goes back at any time.
+    /// Consumers can continue to insert during the conversion. If the table has rows, you must
+    /// choose a retention period with `--retention`.
+    ///
+    /// The command asks for confirmation, and then observes the statements that consumers send. It
+    /// stops if one of those statements would fail on an inbox, or if no insert arrives.
+    ///
+    /// You can interrupt the command and run it again. With `--undo`, you can convert the inbox
+    /// back to an ordinary table at any time.
     #[command(after_help = "Examples:
   inboxd adopt --inbox processed_events --retention 30d --dry-run
   inboxd adopt --inbox processed_events --retention 30d
   inboxd adopt --inbox processed_events --undo")]
     Adopt(Adopt),
-    /// Stop maintaining an inbox. Duplicates are still detected, and its last partition takes all
-    /// later rows.
+    /// Stop maintaining an inbox.
+    ///
+    /// Duplicates are still detected, but no more partitions are created or removed. Once the
+    /// existing partitions are used up, the last partition receives all new rows. An inbox that is
+    /// partitioned by UUIDv7 ids rejects inserts instead.
     Unmanage(Choice),
-    /// Print the completions for a shell.
+    /// Print the completion script for a shell.
     #[command(after_help = "Example:
   source <(inboxd completions bash)")]
     Completions {
         /// The shell to generate completions for.
         shell: clap_complete::Shell,
     },
-    /// Write the manual pages.
+    /// Write the manual pages to a directory.
     #[command(after_help = "Example:
   inboxd manual ~/.local/share/man/man1")]
     Manual {
-        /// The folder to write the manual pages to. It is created if it is missing.
+        /// The directory to write the manual pages to. It is created if it does not exist.
         folder: PathBuf,
     },
 }
 
 #[derive(Args)]
 pub(super) struct Adopt {
-    /// The columns that identify a message, comma-separated.
+    /// The columns that identify a message, separated by commas.
     ///
-    /// Needed if the table has several unique keys, unless one is `not null` and all others are
-    /// serial or identity columns.
+    /// This option is required if the table has several unique keys. You can omit it if one of
+    /// those keys is `not null`, and all the others are on serial or identity columns.
     #[arg(long, value_name = "COLUMNS", value_delimiter = ',', value_parser = parse_column)]
     pub(super) key: Vec<Identifier>,
 
@@ -211,50 +255,61 @@ pub(super) struct Adopt {
     #[arg(long, short)]
     pub(super) yes: bool,
 
-    /// Confirm that each replication subscriber has the column inbox_day and its own cleanup job.
+    /// Confirm that each logical replication subscriber has the column inbox_day, and its own job
+    /// to delete old rows.
     #[arg(long, conflicts_with = "undo")]
     pub(super) subscribers_ready: bool,
 
-    /// How long to watch the consumers' statements before the adoption.
+    /// The length of the observation period, in which inboxd checks the consumers' statements
+    /// before it converts the table.
     ///
-    /// The default is 1m, and 0s for a table that has never had a row. Any other table must get an
-    /// insert in this time, or the adoption stops. With 0s, inboxd neither watches first nor
-    /// confirms afterwards that inserts go on.
+    /// The default is 1m, or 0s for a table that has never had a row. Any other table must receive
+    /// an insert during the observation period, or the adoption stops.
+    ///
+    /// With 0s, inboxd skips the observation period, and does not confirm after the conversion that
+    /// inserts continue.
     #[arg(long, env = "INBOXD_WATCH", value_name = "DURATION", value_parser = parse_watch)]
     #[arg(overrides_with = "watch")]
     pub(super) watch: Option<Duration>,
 
-    /// Adopt although consumers or functions have statements that will fail afterwards.
+    /// Adopt the table even if consumers or database functions use statements that will fail on an
+    /// inbox.
     #[arg(long, conflicts_with = "undo")]
     pub(super) ignore_statements: bool,
 
-    /// Show whether and how the table would be adopted, or the adoption undone. Changes nothing.
+    /// Show whether and how the table would be converted, or converted back, without changing
+    /// anything.
     #[arg(long)]
     pub(super) dry_run: bool,
 
-    /// With --dry-run: also print the SQL statements of the adoption.
+    /// With `--dry-run`, also print the SQL statements of the adoption.
     #[arg(long, requires = "dry_run", conflicts_with = "undo")]
     pub(super) sql: bool,
 
-    /// Make the inbox an ordinary table again, with all its rows. Possible at any time.
+    /// Convert the inbox back to an ordinary table, with all of its rows. You can do this at any
+    /// time.
     #[arg(long)]
     pub(super) undo: bool,
 
-    /// With --undo: go on although triggers or publications see each moved row as an insert.
+    /// With `--undo`, continue even if triggers or publications will see each moved row as a new
+    /// insert.
     #[arg(long, requires = "undo")]
     pub(super) accept_moves: bool,
 
-    /// Keep further unique keys, although they are enforced only within each partition. With
-    /// --undo: continue although the table will differ from the expected one, and list how.
+    /// Keep the table's other unique keys, even though they will be enforced only within each
+    /// partition.
+    ///
+    /// With `--undo`, continue even if the resulting table will differ from the expected table, and
+    /// list the differences.
     #[arg(long)]
     pub(super) accept_differences: bool,
 
-    /// With --undo: end an unfinished undo, so that the inbox gets daily partitions again.
+    /// With `--undo`, cancel an unfinished undo, so that the inbox gets daily partitions again.
     #[arg(long, requires = "undo", conflicts_with = "dry_run")]
     pub(super) cancel: bool,
 
-    /// How long each attempt to lock the table may block inserts. If every attempt times out, use a
-    /// value longer than your longest transaction.
+    /// How long each attempt to lock the table may block inserts. If every attempt times out,
+    /// choose a value that is longer than your longest transaction.
     #[arg(long, default_value = "80ms", value_name = "DURATION")]
     #[arg(value_parser = parse_lock_timeout)]
     pub(super) lock_timeout: Duration,
@@ -272,11 +327,11 @@ pub(super) struct Serve {
     #[arg(long)]
     pub(super) embedded: bool,
 
-    /// With --embedded: keep sending sample messages, some of them twice.
+    /// With `--embedded`, insert sample messages continuously, including some duplicates.
     #[arg(long, requires = "embedded", conflicts_with = "init")]
     pub(super) sample_messages: bool,
 
-    /// Run `inboxd init` first, unless the database is set up for this version.
+    /// Run `inboxd init` first, unless the database is already set up for this version of inboxd.
     #[arg(long, conflicts_with = "embedded")]
     pub(super) init: bool,
 
@@ -301,14 +356,15 @@ pub(super) struct Policy {
 /// exist.
 #[derive(Args)]
 pub(super) struct Table {
-    /// The inbox. Without it, flags and variables such as INBOXD_RETENTION apply to all inboxes.
+    /// The inbox table. If you omit this option, flags and environment variables such as
+    /// INBOXD_RETENTION apply to all inboxes.
     #[arg(long, env = "INBOXD_TABLE", value_name = "TABLE")]
     inbox: Option<QualifiedName>,
 }
 
 #[derive(Args)]
 pub(super) struct Choice {
-    /// The inbox table. Not needed if the database has only one inbox.
+    /// The inbox table. You can omit this option if the database has only one inbox.
     #[arg(long, value_name = "TABLE")]
     inbox: Option<QualifiedName>,
 }
@@ -325,19 +381,22 @@ pub(super) struct OnDay {
 
 #[derive(Args)]
 pub(super) struct Acknowledge {
-    /// The UTC days whose messages are lost.
+    /// The days, in UTC, whose messages have been lost.
     #[arg(value_name = "YYYY-MM-DD", required_unless_present_any = ["doubled", "policy", "publication"])]
     pub(super) days: Vec<Day>,
 
-    /// Stop warning about doubled messages, or about a count of them that has failed.
+    /// Dismiss the warning that messages were processed twice, or that inboxd could not count such
+    /// messages.
     #[arg(long, conflicts_with_all = ["days", "publication"])]
     pub(super) doubled: bool,
 
-    /// Stop warning that a change of the policy lets more data go. The removal delay still applies.
+    /// Dismiss the warning that a policy change removes more data. Expired partitions are still
+    /// kept until the removal delay has passed.
     #[arg(long, conflicts_with_all = ["days", "doubled", "publication"])]
     pub(super) policy: bool,
 
-    /// Stop warning about this publication, because all of its readers ignore the inbox.
+    /// Dismiss the warning about this publication. Do this only if all of its readers ignore the
+    /// inbox.
     #[arg(long, value_name = "NAME", conflicts_with = "days")]
     pub(super) publication: Option<String>,
 
@@ -369,6 +428,14 @@ impl Command {
             // The other commands use the stored policy, and have no flags for settings.
             _ => Settings::default(),
         }
+    }
+
+    /// Whether the output is an SQL script, which a line break in a comment would damage.
+    pub(super) fn prints_sql(&self) -> bool {
+        matches!(
+            self,
+            Self::Init { dry_run: true, .. } | Self::Adopt(Adopt { sql: true, .. })
+        )
     }
 
     /// Whether a watch that an interrupted adoption has left behind is removed after the command.
@@ -425,7 +492,7 @@ fn parse_lock_timeout(text: &str) -> Result<Duration, &'static str> {
     let timeout = duration::parse(text)?;
     // PostgreSQL counts in milliseconds, and takes zero for no limit at all.
     if timeout < Duration::from_millis(1) || timeout > Duration::from_hours(1) {
-        return Err("use 1ms to 1h");
+        return Err("must be from 1ms to 1h");
     }
     Ok(timeout)
 }
@@ -433,7 +500,7 @@ fn parse_lock_timeout(text: &str) -> Result<Duration, &'static str> {
 fn parse_watch(text: &str) -> Result<Duration, &'static str> {
     let length = duration::parse(text)?;
     if length > MAX_WATCH_LENGTH {
-        return Err("use 0s to 7d");
+        return Err("must be from 0s to 7d");
     }
     Ok(length)
 }

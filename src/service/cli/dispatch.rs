@@ -8,7 +8,7 @@ use tracing::Instrument;
 use super::{
     arguments::{Arguments, Command, Serve},
     exit_code, first_look, inbox_commands, log, manual,
-    print::{Output, print_text},
+    print::{Output, print_text, print_verbatim},
 };
 use crate::service::{
     adopt,
@@ -53,7 +53,9 @@ async fn execute_once(arguments: &Arguments, stop: &CancellationToken) -> Result
         return Ok(exit_code::INTERRUPTED);
     };
     if arguments.json {
-        print_text(&output.json)?;
+        print_verbatim(&output.json)?;
+    } else if arguments.command.prints_sql() {
+        print_verbatim(&output.text)?;
     } else {
         print_text(&output.text)?;
     }
@@ -70,7 +72,7 @@ async fn execute_on_all(arguments: &Arguments, contexts: Vec<Context>) -> Result
     let covers_all = arguments.command.covers_all_databases();
     ensure!(
         covers_all || names.len() <= 1,
-        "there are several databases: add --database with one of {}",
+        "several databases are configured: add --database with one of {}",
         format::list(&names)
     );
 

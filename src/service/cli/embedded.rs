@@ -104,7 +104,8 @@ impl Embedded {
     async fn create_data(&self) -> Result<()> {
         let unfinished = self.folder.join("unfinished");
         if unfinished.exists() {
-            fs::remove_dir_all(&unfinished).context("remove what an interrupted initdb left")?;
+            fs::remove_dir_all(&unfinished)
+                .context("could not remove the files of an interrupted initdb")?;
         }
         let arguments = [
             "--pgdata=unfinished",
@@ -114,7 +115,8 @@ impl Embedded {
             "--locale=C",
         ];
         self.run_program("initdb", &arguments).await?;
-        fs::rename(unfinished, self.folder.join("data")).context("rename the new data folder")
+        fs::rename(unfinished, self.folder.join("data"))
+            .context("could not rename the new data directory")
     }
 
     pub(super) fn connection_string(&self) -> Result<ConnectionString> {
@@ -163,7 +165,10 @@ impl Embedded {
         let folder = self.folder.display();
         let output = command.output().await.with_context(|| {
             let programs = self.programs.display();
-            format!("run {programs}/{program} in {folder}, which its user must be able to reach")
+            format!(
+                "could not run {programs}/{program} in {folder} (the user that runs PostgreSQL \
+                 must have access to both paths)"
+            )
         })?;
         ensure!(
             output.status.success(),
@@ -198,8 +203,8 @@ fn find_programs() -> Result<PathBuf> {
     let initdb = which("initdb").ok().or_else(newest_installed_initdb);
     let folder = initdb.as_deref().and_then(Path::parent).map(Path::to_owned);
     folder.context(
-        "the server programs of PostgreSQL are missing: install them, for example with \
-         `apt-get install postgresql`, or set PG_BINDIR to the folder of initdb",
+        "the PostgreSQL server programs were not found: install them, for example with \
+         `apt-get install postgresql`, or set PG_BINDIR to the directory that contains initdb",
     )
 }
 
@@ -225,7 +230,7 @@ fn choose_folder(account: Option<Account>) -> Result<PathBuf> {
         Some(folder) => folder,
         None if account.is_some() => "/var/lib".into(),
         None => path_variable("HOME")
-            .context("the variable HOME is not set")?
+            .context("the environment variable HOME is not set")?
             .join(".local/share"),
     };
     Ok(data.join("inboxd"))
@@ -237,7 +242,8 @@ fn refuse_symlinks(folder: &Path) -> Result<()> {
     for path in [folder.to_owned(), folder.join("lock"), folder.join("log")] {
         ensure!(
             !path.is_symlink(),
-            "{} is a symbolic link, which root does not follow: remove it",
+            "{} is a symbolic link, which inboxd does not follow when it runs as root: remove the \
+             link",
             path.display()
         );
     }
@@ -259,7 +265,7 @@ fn create_private_folder(folder: &Path, account: Option<Account>) -> io::Result<
 
 /// The context of an error while the folder or its lock file is created.
 fn creation_context(folder: &Path) -> String {
-    format!("create the folder {}", folder.display())
+    format!("could not create the directory {}", folder.display())
 }
 
 /// Locks the folder for as long as the returned file is open. Fails if it is locked already.
@@ -269,7 +275,7 @@ fn lock_folder(folder: &Path) -> Result<File> {
         .with_context(|| creation_context(folder))?;
     ensure!(
         lock.try_lock().is_ok(),
-        "another `inboxd serve --embedded` uses {}",
+        "another `inboxd serve --embedded` process is already using {}",
         folder.display()
     );
     Ok(lock)
@@ -291,7 +297,10 @@ async fn find_server_account() -> Result<Account> {
             return Ok(Account { user, group });
         }
     }
-    bail!("PostgreSQL refuses to run as root, and there is no user named postgres or nobody")
+    bail!(
+        "PostgreSQL cannot run as root, and there is no user named postgres or nobody to run it \
+         as: start inboxd as another user"
+    )
 }
 
 /// Returns the user id (`-u`) or the group id (`-g`) of an account. `None` if it does not exist.

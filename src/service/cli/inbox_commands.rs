@@ -146,7 +146,7 @@ async fn hold_day(context: &Context, day: Day) -> Result<Output> {
 
 async fn release_day(context: &Context, day: Day) -> Result<Output> {
     let inbox = hold::release(context, day).await?;
-    let text = format!("{day} of {inbox} may expire.");
+    let text = format!("Released the retention hold on the partition of {inbox} for {day}.");
     Output::new(&json!({ "inbox": inbox, "day": day }), text)
 }
 
@@ -154,26 +154,31 @@ async fn release_day(context: &Context, day: Day) -> Result<Output> {
 async fn acknowledge(context: &Context, options: &Acknowledge) -> Result<Output> {
     if options.doubled {
         let inbox = acknowledge::doubled_messages(context).await?;
-        let text = format!("The doubled messages of {inbox} are no longer a warning.");
+        let text =
+            format!("Dismissed the warning about messages of {inbox} that were processed twice.");
         return Output::new(&json!({ "inbox": inbox, "doubled": true }), text);
     }
 
     if options.policy {
         let inbox = acknowledge::policy_change(context).await?;
-        let text = format!("The change of the policy of {inbox} is no longer a warning.");
+        let text = format!("Dismissed the warning about the policy change of {inbox}.");
         return Output::new(&json!({ "inbox": inbox, "policy": true }), text);
     }
 
     if let Some(name) = &options.publication {
         let publication = Identifier(name.clone());
         let inbox = acknowledge::publication(context, &publication).await?;
-        let text = format!("The publication {publication} is no longer a warning for {inbox}.");
+        let text =
+            format!("Dismissed the warning about the publication {publication} for {inbox}.");
         return Output::new(&json!({ "inbox": inbox, "publication": publication }), text);
     }
 
     let days = &options.days;
     let inbox = acknowledge::lost_days(context, days).await?;
-    let text = format!("The loss of {} in {inbox} is accepted.", format::list(days));
+    let text = format!(
+        "Acknowledged that the messages of {} in {inbox} are lost.",
+        format::list(days)
+    );
     Output::new(&json!({ "inbox": inbox, "days": days }), text)
 }
 
@@ -185,7 +190,10 @@ async fn repair_and_run(context: &Context, arguments: &Arguments) -> Result<Outp
     } else {
         |line| print_note(format!("inboxd: {line}"))
     };
-    show_progress("the guard is installed. Rebuilding the filter reads all closed partitions.");
+    show_progress(
+        "the guard trigger is installed. Rebuilding the duplicate filter, which requires reading \
+         all partitions of past days.",
+    );
     let record = run::run_after_repair(context, show_progress).await?;
     check_after_run(context, &record, exit_code::of_repair).await
 }
@@ -196,7 +204,7 @@ async fn pause(context: &Context, length: Duration) -> Result<Output> {
     let end_from_now = |now: DateTime<Utc>| now.checked_add_signed(length).unwrap_or(now);
     let until = pause::pause(context, end_from_now).await?;
     let text = format!(
-        "Maintenance is paused until {}. Inserts go on.",
+        "Maintenance is paused until {}. Inserts are not affected.",
         format::time(until)
     );
     Output::new(&json!({ "until": until }), text)
@@ -205,7 +213,7 @@ async fn pause(context: &Context, length: Duration) -> Result<Output> {
 async fn resume(context: &Context) -> Result<Output> {
     let was_paused = pause::resume(context).await?;
     let text = if was_paused {
-        "Maintenance is resumed."
+        "Maintenance has resumed."
     } else {
         "Maintenance was not paused."
     };
@@ -220,7 +228,8 @@ async fn find_message(context: &Context, key: &[String]) -> Result<Output> {
 
 async fn forget_message(context: &Context, key: &[String]) -> Result<Output> {
     let inbox = message::forget(context, key).await?;
-    let text = format!("{inbox} has forgotten the message: its next delivery is processed.");
+    let text =
+        format!("Deleted the message from {inbox}. Its next delivery will be processed again.");
     Output::new(&json!({ "inbox": inbox, "forgotten": key }), text)
 }
 
@@ -266,6 +275,9 @@ async fn adopt_and_run(context: &Context, options: &Adopt) -> Result<Output> {
 
 async fn unmanage(context: &Context) -> Result<Output> {
     let inbox = unmanage::unmanage(context).await?;
-    let text = format!("inboxd no longer manages {inbox}. Remove any settings that name it.");
+    let text = format!(
+        "inboxd no longer manages {inbox}. If your configuration file or environment variables \
+         name this table, remove those settings."
+    );
     Output::new(&json!({ "inbox": inbox }), text)
 }

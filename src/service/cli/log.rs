@@ -58,7 +58,10 @@ fn build_filter(arguments: &Arguments, config: &Config) -> Result<EnvFilter> {
     match EnvFilter::builder().parse(text) {
         Ok(filter) if has_valid_levels => Ok(filter),
         Ok(_) | Err(_) => {
-            bail!("{LOG_VARIABLE} is invalid: use a level such as info, or target=level")
+            bail!(
+                "{LOG_VARIABLE} is invalid: use a log level such as info, or a filter of the form \
+                 target=level"
+            )
         }
     }
 }
@@ -79,7 +82,9 @@ pub(super) fn warn_about_unknown_variables(config: &Config) {
             && !is_set_by_kubernetes
             && !known.contains(name)
         {
-            tracing::warn!("{name} is not a setting of inboxd, and is ignored");
+            tracing::warn!(
+                "the environment variable {name} is not a setting of inboxd, and is ignored"
+            );
         }
     }
 }

@@ -14,5 +14,6 @@ mod program;
 mod sample_messages;
 mod signals;
 mod texts;
+mod wrap;
 
 pub use self::program::main;

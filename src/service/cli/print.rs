@@ -10,7 +10,7 @@ use anyhow::{Context as _, Result};
 use serde::Serialize;
 use serde_json::{Map, json};
 
-use super::exit_code;
+use super::{exit_code, wrap};
 use crate::service::format;
 
 /// The result of a command, as JSON and as text. The flag `--json` chooses which is printed.
@@ -84,20 +84,36 @@ fn text_of_databases(outputs: &[(String, Output)]) -> String {
 /// because a script that reads it expects JSON in any case.
 pub(super) fn print_json_error(message: &str) {
     let error = json!({ "error": message });
-    print_note(&error);
+    let _ = writeln!(std::io::stderr(), "{error}");
     if !std::io::stdout().is_terminal() {
         // The command has failed already, and its error is on standard error.
-        let _ = print_text(&format!("{error:#}"));
+        let _ = print_verbatim(&format!("{error:#}"));
     }
 }
 
 /// Prints a line to standard error. Write errors are ignored, so they cannot abort the command.
 pub(super) fn print_note(text: impl Display) {
-    let _ = writeln!(std::io::stderr(), "{text}");
+    let mut stderr = std::io::stderr();
+    let text = wrapped_for(&stderr, &text.to_string());
+    let _ = writeln!(stderr, "{text}");
 }
 
-/// Prints a result to standard output, with exactly one line break at its end.
+/// Prints a result that people read to standard output.
 pub(super) fn print_text(text: &str) -> Result<()> {
+    print_verbatim(&wrapped_for(&std::io::stdout(), text))
+}
+
+/// Redirected output is not wrapped, so that `grep` and log collectors get whole lines.
+fn wrapped_for(stream: &impl IsTerminal, text: &str) -> String {
+    if stream.is_terminal() {
+        wrap::for_terminal(text)
+    } else {
+        text.to_owned()
+    }
+}
+
+/// Prints JSON or a script to standard output, with exactly one line break at its end.
+pub(super) fn print_verbatim(text: &str) -> Result<()> {
     match writeln!(std::io::stdout(), "{}", text.trim_end()) {
         // A closed pipe is not an error: it is normal in `inboxd plan | head`.
         Err(error) if error.kind() == ErrorKind::BrokenPipe => Ok(()),

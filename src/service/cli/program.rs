@@ -27,7 +27,8 @@ pub fn main() -> ExitCode {
 }
 
 fn execute(arguments: &Arguments) -> Result<u8> {
-    let runtime = tokio::runtime::Runtime::new().context("start the runtime")?;
+    let runtime =
+        tokio::runtime::Runtime::new().context("could not start the asynchronous runtime")?;
     let result = runtime.block_on(async {
         let stop = signals::stop_on_signal()?;
         dispatch::execute(arguments, &stop).await

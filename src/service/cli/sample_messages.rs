@@ -20,7 +20,10 @@ const RETRY_DELAY: Duration = Duration::from_secs(10);
 /// Inserts sample messages until cancelled. It retries after errors, so that the user can break the
 /// inbox and watch it recover.
 pub(super) async fn send(database: &Database, inbox: &QualifiedName) -> Infallible {
-    tracing::info!("sending sample messages to {inbox}, one in {MESSAGES_PER_DUPLICATE} twice");
+    tracing::info!(
+        "sending sample messages to {inbox}, with one duplicate for every \
+         {MESSAGES_PER_DUPLICATE} messages"
+    );
     loop {
         let Err(error) = send_until_error(database, inbox).await;
         tracing::warn!(%error, "could not insert a sample message");

@@ -13,7 +13,7 @@ const DEBOUNCE: Duration = Duration::from_secs(1);
 
 /// Installs the signal handlers. Returns a token that the first Ctrl-C or SIGTERM cancels.
 pub(super) fn stop_on_signal() -> Result<CancellationToken> {
-    let listen = |kind| signal(kind).context("listen for signals");
+    let listen = |kind| signal(kind).context("could not install the signal handlers");
     let signals = Signals {
         interrupt: listen(SignalKind::interrupt())?,
         terminate: listen(SignalKind::terminate())?,
@@ -29,7 +29,7 @@ async fn stop_then_exit(mut signals: Signals, stop: CancellationToken) {
     signals.wait_for_stop().await;
     let first_signal_at = Instant::now();
     if !stop.is_cancelled() {
-        print_note("inboxd: stopping. Press Ctrl-C again to end at once.");
+        print_note("inboxd: stopping. Press Ctrl-C again to exit immediately.");
     }
     stop.cancel();
 

@@ -21,7 +21,7 @@ use crate::service::{
     },
 };
 
-const KEPT: &str = "is kept: it has expired, but a row matches keep_while";
+const KEPT: &str = "has expired, but is kept because a row matches the keep_while condition";
 
 /// The width of the column with a setting's name: the longest name, and two spaces.
 const SETTING_WIDTH: usize = 18;
@@ -32,22 +32,25 @@ const LEVEL_WIDTH: usize = 7;
 /// The hint that `inboxd init` prints at its end, with an insert statement to try.
 pub(super) fn first_insert(inbox: &Inbox) -> String {
     let mut text = format!(
-        "\nTry it in psql. The first time this inserts one row, and none after that:\n\n  {}\n\n",
+        "\nTry the inbox in psql. This statement inserts one row the first time, and no row when \
+         you repeat it:\n\n  {}\n\n",
         example_insert_sql(inbox.name(), Day::containing(clock::now()))
     );
     if inbox.partition_by == PartitionBy::InboxDay {
         text += &format!("{NO_CONFLICT_TARGET}\n");
     }
-    text + "Keep the inbox ready with `inboxd serve`."
+    text + "Run `inboxd serve` to keep creating new partitions and removing expired ones."
 }
 
 /// The instructions that `inboxd serve --embedded` prints at startup.
 pub(super) fn first_look(postgres: &Embedded, inbox: &QualifiedName, listen: SocketAddr) -> String {
     format!(
-        "\nA private PostgreSQL runs in {}. It stops with this program and keeps its data.\n\n\
-         Open it in a second terminal:\n\n  {}\n\n\
-         Insert a message. The first time this inserts one row, and none after that:\n\n  {}\n\n\
-         See the state of the inbox at http://{listen}\n",
+        "\nA private PostgreSQL server is running in {}. It stops when inboxd stops, and its data \
+         is kept.\n\n\
+         Connect to the server in a second terminal:\n\n  {}\n\n\
+         Insert a message. This statement inserts one row the first time, and no row when you \
+         repeat it:\n\n  {}\n\n\
+         See the state of the inbox in the web UI at http://{listen}\n",
         postgres.folder.display(),
         postgres.psql_command(),
         example_insert_sql(inbox, Day::containing(clock::now())),
@@ -56,16 +59,20 @@ pub(super) fn first_look(postgres: &Embedded, inbox: &QualifiedName, listen: Soc
 
 /// The SQL script that `inboxd init --dry-run` prints.
 pub(super) fn setups_sql(setups: &[Setup]) -> String {
-    let mut text =
-        comment_sql("After this, `inboxd run` creates the schema inboxd and the next days.");
+    let mut text = comment_sql(
+        "After this script, `inboxd run` creates the schema inboxd and the future partitions.",
+    );
     for setup in setups {
         text += &comment_sql(&format!("\n{}", setup.inbox.name()));
         if let Some(change) = &setup.policy_change {
-            text += &comment_sql(&format!("The run then changes its policy: {change}."));
+            text += &comment_sql(&format!(
+                "`inboxd run` then changes the policy of this inbox: {change}."
+            ));
         }
         for (name, risk) in inspect::risky_publications(&setup.inbox) {
             text += &comment_sql(&format!(
-                "WARNING: a subscriber cannot follow the publication {name}. {risk}."
+                "WARNING: a subscriber cannot replicate this inbox through the publication \
+                 {name}. {risk}."
             ));
         }
         text.extend(setup.scripts.iter().map(ToString::to_string));
@@ -109,11 +116,14 @@ pub(super) fn hold(hold: &Hold, day: Day) -> String {
     let inbox = &hold.inbox;
     let kept = match &hold.adopted_table {
         Some(table) => format!(
-            "{day} of {inbox} is part of the adopted table {table}, so that whole table is kept."
+            "The messages of {day} in {inbox} are in the adopted table {table}, so that whole \
+             table is kept until you release the retention hold."
         ),
-        None => format!("{day} of {inbox} is kept."),
+        None => format!(
+            "The partition of {inbox} for {day} is kept until you release the retention hold."
+        ),
     };
-    format!("{kept} The row of a redelivered message still moves to today.")
+    format!("{kept} If a message is delivered again, its row still moves to today's partition.")
 }
 
 fn step_line(record: &StepRecord) -> String {
@@ -121,7 +131,7 @@ fn step_line(record: &StepRecord) -> String {
     match &record.outcome {
         StepOutcome::Done => format!("{step}: {}\n", step.reason),
         StepOutcome::Failed(error) => format!("{step}: FAILED: {error}\n"),
-        StepOutcome::Postponed => format!("{step}: postponed, because a standby is busy\n"),
+        StepOutcome::Postponed => format!("{step}: postponed, because a standby server is busy\n"),
         StepOutcome::Kept(_) => format!("{} {KEPT}\n", step.table()),
     }
 }
@@ -136,7 +146,10 @@ fn status_table(inboxes: &[InboxView]) -> String {
     // Writing to a vector cannot fail.
     let mut table = TabWriter::new(Vec::new());
     if !inboxes.is_empty() {
-        let _ = writeln!(table, "INBOX\tSTATUS\tKEY\tRETENTION\tSIZE\tRUNWAY\tHOLDS");
+        let _ = writeln!(
+            table,
+            "INBOX\tSTATUS\tKEY\tRETENTION\tSIZE\tPARTITIONS LEFT\tHOLDS"
+        );
     }
     for inbox in inboxes {
         let _ = writeln!(table, "{}", status_cells(inbox).join("\t"));
@@ -215,14 +228,16 @@ fn policy_section(shown: &InboxPolicy) -> String {
         text += &format!("  {name:SETTING_WIDTH$}{value}\n");
     }
     if shown.is_loosened {
-        text += "WARNING This policy keeps less than before, so the removal delay starts again.\n  \
-                 `inboxd status` shows what will be lost and when, and how to take this back.\n";
+        text += "WARNING This policy keeps less data than the previous one. The removal delay \
+                 (the time for which expired partitions are kept) therefore starts again.\n  \
+                 Run `inboxd status` to see which data will be lost and when, and how to revert \
+                 the change.\n";
     }
     if let Some(change) = &shown.pending_change {
         text += &format!(
-            "WARNING The configuration file or a variable will override this policy: {change}.\n  \
-             That happens at the next `inboxd run` or start of `inboxd serve`, unless you correct \
-             the setting there.\n"
+            "WARNING The configuration file or an environment variable will override this policy: \
+             {change}.\n  This will happen at the next `inboxd run`, or when `inboxd serve` next \
+             starts. To prevent it, correct the setting in the file or the variable.\n"
         );
     }
     text
@@ -270,13 +285,14 @@ fn health_report(snapshot: &Snapshot, inboxes_text: &str) -> String {
     if !snapshot.untested.is_empty() {
         let names = list(&snapshot.untested);
         text += &format!(
-            "No test insert was sent to {names}. inboxd sends one only if it is connected as the \
-             owner, and row-level security is not forced.\n"
+            "No test insert was sent to {names} to confirm that duplicates are detected. inboxd \
+             sends a test insert only if it is connected as the owner of the inbox, and row-level \
+             security is not forced.\n"
         );
     }
     if let Some(pause) = &snapshot.paused {
         text += &format!(
-            "Maintenance is paused until {}. End it with `inboxd resume`.\n",
+            "Maintenance is paused until {}. To end the pause now, run `inboxd resume`.\n",
             time(pause.until)
         );
     }
@@ -307,7 +323,7 @@ fn inbox_summary(inbox: &InboxView, now: DateTime<Utc>) -> String {
 /// Completes the sentence "It has …" with the time until an inbox runs out of partitions.
 fn runway_text(runway: TimeDelta, now: DateTime<Utc>) -> String {
     if runway.is_zero() {
-        return "run out of days".into();
+        return "run out of partitions".into();
     }
     // The runway ends at midnight, which belongs to the first day without a partition.
     let last_day = date(now + runway - TimeDelta::seconds(1));
@@ -340,7 +356,7 @@ fn planned_step_lines(planned: &PlannedStep) -> String {
     let mut text = format!("  {step}: {}\n", step.reason);
     if !planned.locks.is_empty() {
         let tables = list(&planned.locks);
-        text += &format!("    waits up to 100 ms for a lock on {tables}\n");
+        text += &format!("    briefly locks {tables}\n");
     }
     text
 }
@@ -348,7 +364,7 @@ fn planned_step_lines(planned: &PlannedStep) -> String {
 /// Formats a stored message: its partition, and then a line for each column.
 pub(super) fn message(message: &Message) -> String {
     let mut text = format!(
-        "{} has the message, in {}.\n",
+        "Found the message in {}, in the partition {}.\n",
         message.inbox, message.partition
     );
     for (column, value) in &message.row {

@@ -24,7 +24,10 @@ pub(crate) async fn lost_days(context: &Context, days: &[Day]) -> Result<Qualifi
     let mut statements = Vec::new();
     for day in days {
         if !inbox.lost(now).any(|lost| overlaps_day(lost, *day)) {
-            return Err(Error::not_found(format!("{day} of {name} is not lost")));
+            return Err(Error::not_found(format!(
+                "there is nothing to acknowledge: the messages of {day} in {name} are not \
+                 reported as lost"
+            )));
         }
         statements.push(context.event_sql(Some(name), format!("acknowledge {name} {day}")));
     }
@@ -55,7 +58,7 @@ fn forget_loss_sql(inbox: &Inbox, lost: &Partition) -> Result<Vec<Sql>> {
             Ok(vec![comments::replace_marker_sql(lost, &marker)])
         }
         (Stage::Detaching(_), _) => Err(Error::invalid(format!(
-            "{} is not lost: `inboxd run` attaches it again",
+            "the partition {} is not lost: `inboxd run` will attach it again",
             lost.name
         ))),
         (Stage::Detached(_), Some(_)) => Ok(vec![comments::unmark_sql(&lost.name), delete_record]),
@@ -75,7 +78,7 @@ pub(crate) async fn publication(
         .iter()
         .any(|found| found.name == *publication);
     if !is_published {
-        let text = format!("no publication {publication} includes {name}");
+        let text = format!("there is no publication named {publication} that includes {name}");
         return Err(Error::not_found(text));
     }
 
@@ -101,14 +104,14 @@ pub(crate) async fn policy_change(context: &Context) -> Result<QualifiedName> {
     let name = inbox.name();
     let has_warning = !inbox.safeguards_given_up().is_empty();
     let Some(mut stored) = inbox.parent.stored_policy().filter(|_| has_warning) else {
-        let text = format!("{name} has no warning about a change of its policy");
+        let text = format!("{name} has no warning about a policy change");
         return Err(Error::not_found(text));
     };
 
     if let Some(loosening) = &mut stored.loosening {
         loosening.partitions = None;
     }
-    let text = format!("acknowledge the change of the policy of {name}");
+    let text = format!("acknowledge the policy change of {name}");
     let statements = vec![
         comments::replace_policy_sql(&inbox.parent, &stored),
         context.event_sql(Some(name), text),
@@ -127,18 +130,22 @@ pub(crate) async fn doubled_messages(context: &Context) -> Result<QualifiedName>
 
     let mut statements = Vec::new();
     if inbox.doubled.messages > 0 {
-        let messages = format::count(inbox.doubled.messages, "doubled message");
+        let messages = format::count(inbox.doubled.messages, "message");
+        let text = format!("acknowledge the repeated processing of {messages} in {name}");
         statements.push(doubled::acknowledge_sql(&inbox));
-        statements.push(context.event_sql(Some(name), format!("acknowledge {messages} of {name}")));
+        statements.push(context.event_sql(Some(name), text));
     }
     let has_count_failed = last_run.is_some_and(|run| run.error_of_count(&inbox).is_some());
     if has_count_failed {
-        let text = format!("acknowledge that the doubled messages of {name} were not counted");
+        let text = format!(
+            "acknowledge that the messages of {name} that were processed twice could not be \
+             counted"
+        );
         statements.push(doubled::cancel_count_sql(&inbox));
         statements.push(context.event_sql(Some(name), text));
     }
     if statements.is_empty() {
-        let text = format!("{name} has no warning about doubled messages");
+        let text = format!("{name} has no warning about messages that were processed twice");
         return Err(Error::not_found(text));
     }
 

@@ -33,7 +33,7 @@ pub(crate) async fn runs(context: &Context) -> Result<Vec<RunRecord>> {
 pub(crate) async fn run(context: &Context, id: i64) -> Result<RunRecord> {
     let mut session = context.database.connect().await?;
     let run = Store::open(&mut session).await?.find_run(id).await?;
-    run.ok_or_else(|| Error::not_found(format!("There is no run {id}")))
+    run.ok_or_else(|| Error::not_found(format!("There is no maintenance run with the id {id}")))
 }
 
 /// Writes a history event for a command that makes no other change in the database.

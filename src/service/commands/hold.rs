@@ -40,7 +40,7 @@ pub(crate) async fn hold(context: &Context, day: Day) -> Result<Hold> {
     }
     if statements.is_empty() {
         return Err(Error::not_found(format!(
-            "{day} of {name} has no partition that inboxd would remove"
+            "there is nothing to hold: {name} has no partition for {day} that inboxd would remove"
         )));
     }
 
@@ -64,7 +64,9 @@ pub(crate) async fn release(context: &Context, day: Day) -> Result<QualifiedName
         }
     }
     if statements.is_empty() {
-        return Err(Error::not_found(format!("{day} of {name} is not on hold")));
+        return Err(Error::not_found(format!(
+            "{name} has no retention hold for {day}"
+        )));
     }
 
     statements.push(context.event_sql(Some(name), format!("release {name} {day}")));
@@ -78,7 +80,10 @@ fn require_plausible_day(adopted: &Partition, day: Day) -> Result<()> {
         && day < last_day.plus(-MAX_AGE_DAYS)
     {
         let message = format!("{day} is more than 10 years ago, and no inbox keeps rows that long");
-        let hint = format!("To keep all of {}, hold {last_day}", adopted.name);
+        let hint = format!(
+            "To keep the whole adopted table {}, place the hold on {last_day} instead",
+            adopted.name
+        );
         return Err(Error::not_found(message).with_hint(hint));
     }
     Ok(())

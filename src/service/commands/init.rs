@@ -66,7 +66,7 @@ async fn apply_setup(session: &mut Session, context: &Context, setup: &Setup) ->
     for script in &setup.scripts {
         retries::execute(session, script, &inbox.parent, LOCK_RETRIES)
             .await
-            .map_err(|error| error.context(format!("set up {name}")))?;
+            .map_err(|error| error.context(format!("could not set up {name}")))?;
     }
     if setup.is_new {
         let event = context.event_sql(Some(name), format!("init {name}"));
@@ -225,7 +225,11 @@ fn require_missing(table: &UnusableTable) -> Result<()> {
     }
     Err(Error::refused(
         format!("{name}: {defect}"),
-        format!("See `inboxd adopt --dry-run {}`", format::inbox_flag(name)),
+        format!(
+            "To check whether the table can be converted into an inbox, run \
+             `inboxd adopt --dry-run {}`",
+            format::inbox_flag(name)
+        ),
     ))
 }
 

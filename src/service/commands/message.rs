@@ -28,7 +28,7 @@ pub(crate) async fn forget(context: &Context, key: &[String]) -> Result<Qualifie
     let [(inbox, _)] = &found[..] else {
         let names: Vec<_> = found.iter().map(|(inbox, _)| inbox.name()).collect();
         return Err(Error::invalid(format!(
-            "{} have this message: name one inbox",
+            "this message is in several inboxes ({}): specify one of them",
             format::list(&names)
         )));
     };
@@ -41,7 +41,7 @@ pub(crate) async fn forget(context: &Context, key: &[String]) -> Result<Qualifie
         Deletion::NotFound => Err(unknown_message_error()),
         Deletion::InProgress => Err(Error::new(
             ErrorKind::InProgress,
-            "a transaction is processing this message: try again later",
+            "a transaction is currently processing this message: try again later",
         )),
     }
 }
@@ -68,7 +68,11 @@ async fn search_inboxes(
             Search::Found(message) => found.push((inbox, message)),
             Search::NotFound => {}
             Search::KeyMismatch => {
-                mismatches.push(format!("the key of {} is {}", inbox.name(), inbox.key));
+                mismatches.push(format!(
+                    "the message key of {} is {}",
+                    inbox.name(),
+                    inbox.key
+                ));
             }
         }
     }
@@ -76,7 +80,7 @@ async fn search_inboxes(
     let fits_no_key = inbox_count > 0 && mismatches.len() == inbox_count;
     if fits_no_key {
         return Err(Error::invalid(format!(
-            "{}: give one value of the right type for each column",
+            "{}: give one value of the correct type for each key column",
             format::list(&mismatches)
         )));
     }
@@ -107,5 +111,7 @@ async fn search_inbox(session: &mut Session, inbox: &Inbox, key: &[String]) -> R
 }
 
 fn unknown_message_error() -> Error {
-    Error::not_found("this message is unknown: its next delivery will be processed")
+    Error::not_found(
+        "no message with this key was found: its next delivery will be processed as a new message",
+    )
 }

@@ -65,13 +65,14 @@ fn require_valid_end(until: DateTime<Utc>, inboxes: &[Inbox], now: DateTime<Utc>
         && runway_end <= until
     {
         return Err(Error::invalid(format!(
-            "the partitions run out on {}: choose a shorter pause",
+            "an inbox that is partitioned by UUIDv7 ids would run out of partitions on {}, and \
+             then reject inserts: choose a shorter pause",
             format::time(runway_end)
         )));
     }
 
     if until <= now || until > now + MAX_PAUSE {
-        let text = "a pause must end in the future, and within a year";
+        let text = "a pause must end in the future, and at most one year from now";
         return Err(Error::invalid(text));
     }
     Ok(())

@@ -63,7 +63,7 @@ pub(crate) async fn change_one(context: &Context, settings: &Settings) -> Result
     let [inbox] = &inboxes[..] else {
         let names: Vec<_> = inboxes.iter().map(Inbox::name).collect();
         return Err(Error::invalid(format!(
-            "there are several inboxes: add --all, or --inbox with one of {}",
+            "there are several inboxes: add --all, or add --inbox with one of {}",
             format::list(&names)
         )));
     };
@@ -83,7 +83,10 @@ pub(crate) async fn change_all(context: &Context, settings: &Settings) -> Result
 
     let mut policies = Vec::new();
     for inbox in &inboxes {
-        let attempt = format!("change {} and the inboxes after it", inbox.name());
+        let attempt = format!(
+            "could not change the policy of {}, so the inboxes after it were skipped",
+            inbox.name()
+        );
         let policy = change_inbox(&mut session, context, inbox, settings)
             .await
             .map_err(|error| error.context(attempt))?;

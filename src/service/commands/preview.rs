@@ -48,7 +48,7 @@ pub(crate) async fn preview(context: &Context, days: u16) -> Result<Vec<PlannedS
     let mut observation = context.observe(&mut session).await?;
     preview_settings(&mut observation, &context.scope);
     for UnusableTable { name, defect } in &observation.unusable_tables {
-        tracing::warn!("nothing is planned for {name}: {defect}");
+        tracing::warn!("no maintenance is planned for {name}: {defect}");
     }
 
     let kept = kept_partitions(&mut session, &observation).await?;

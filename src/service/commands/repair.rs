@@ -23,9 +23,9 @@ pub(crate) async fn repair(context: &Context) -> Result<()> {
     for inbox in &observation.inboxes {
         let name = inbox.name();
         if inbox.parent.is_guarded() {
-            repair_guard(&mut session, inbox)
-                .await
-                .map_err(|error| error.context(format!("repair the guard of {name}")))?;
+            repair_guard(&mut session, inbox).await.map_err(|error| {
+                error.context(format!("could not repair the guard trigger of {name}"))
+            })?;
         }
         let event = context.event_sql(Some(name), format!("repair {name}"));
         store::write(&mut session, vec![event]).await?;

@@ -32,7 +32,7 @@ pub(crate) async fn unmanage(context: &Context) -> Result<QualifiedName> {
     let inbox = observation.only_inbox(&context.scope)?;
     if let Some(held) = inbox.partitions.iter().find(|day| day.is_held()) {
         return Err(Error::invalid(format!(
-            "{} is on hold: end that with `inboxd release` first",
+            "the partition {} has a retention hold: release the hold with `inboxd release` first",
             held.name
         )));
     }

@@ -45,21 +45,25 @@ impl TryFrom<String> for Cron {
             .seconds(Seconds::Required)
             .dom_and_dow(true)
             .build();
-        let invalid =
-            |reason| format!("it {reason}; write it as \"{DEFAULT_PATTERN}\", every ten minutes");
+        let invalid = |reason| {
+            format!(
+                "the value {reason}: use a pattern such as \"{DEFAULT_PATTERN}\" (every ten \
+                 minutes)"
+            )
+        };
         let cron = parser
             .parse(&with_seconds(&text))
-            .map_err(|_| invalid("is not a cron pattern"))?;
+            .map_err(|_| invalid("is not a valid cron pattern"))?;
         if restricts_both_day_fields(&text) {
             return Err(
-                "it restricts both the day of the month and the day of the week. Standard \
-                cron fires when either matches, but inboxd would fire only when both do; set one \
-                of them to *"
+                "the pattern restricts both the day of the month and the day of the week. \
+                 Standard cron runs when either field matches, but inboxd would run only when \
+                 both match. Set one of the two fields to *"
                     .into(),
             );
         }
         if next_occurrence(&cron, DateTime::UNIX_EPOCH).is_none() {
-            return Err(invalid("never fires"));
+            return Err(invalid("never matches any date"));
         }
         Ok(Self { text, cron })
     }

@@ -110,11 +110,11 @@ impl Sources<'_> {
         let names: Vec<_> = self.databases.keys().collect();
         ensure!(
             !names.is_empty(),
-            "--database needs a section [databases.NAME]"
+            "--database requires a [databases.NAME] section in the configuration"
         );
         ensure!(
             self.databases.contains_key(name),
-            "there is no database {}, only {}",
+            "no database named {} is configured: choose one of {}",
             redact(name),
             format::list(&names)
         );
@@ -129,7 +129,7 @@ impl Sources<'_> {
             (Some(url), _, _) => (URL_VARIABLE, self.parse_url(url)),
             (None, Some(url), None) => ("database.url", self.parse_url(url.expose_secret())),
             (None, None, Some(file)) => ("database.file", Ok(self.url_in_file("database", file))),
-            (None, Some(_), Some(_)) => bail!("database: set either url or file"),
+            (None, Some(_), Some(_)) => bail!("database: set either url or file, but not both"),
             (None, None, None) => return Ok(None),
         };
         // If one of the two won silently, a command could change the wrong database.
@@ -210,7 +210,8 @@ fn require_valid_name(name: &str) -> Result<()> {
     let is_plain = |character: char| matches!(character, 'a'..='z' | '0'..='9' | '_' | '-');
     ensure!(
         !name.is_empty() && !name.starts_with('-') && name.chars().all(is_plain),
-        "name the database with lowercase letters, digits, _ and -"
+        "a database name may contain only lowercase letters, digits, _ and -, and must not begin \
+         with -"
     );
     Ok(())
 }

@@ -82,7 +82,7 @@ fn describe_problem(key: &str, message: String) -> String {
     match message.rsplit_once(", expected ") {
         // `ahead` is the only setting of this type.
         Some((_, "u16")) => "expected a number of days".into(),
-        Some((_, "a sequence")) => "expected a list in brackets".into(),
+        Some((_, "a sequence")) => "expected a list in square brackets".into(),
         Some((_, expected)) => format!("expected {expected}"),
         None if key == "http.listen" => "expected an address such as 127.0.0.1:8087".into(),
         None => message,

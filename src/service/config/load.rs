@@ -83,15 +83,15 @@ impl Config {
 fn errors_of_service_sections(file: &File) -> Vec<String> {
     let mut errors = Vec::new();
     if file.schedule.max_postponement() > LONGEST_POSTPONEMENT {
-        errors.push("schedule.max_postponement: use 0s to 366d".into());
+        errors.push("schedule.max_postponement: must be from 0s to 366d".into());
     }
     if let Some(timeout) = file.schedule.lock_timeout
         && !LOCK_TIMEOUTS.contains(&timeout)
     {
-        errors.push("schedule.lock_timeout: use 10ms to 10s".into());
+        errors.push("schedule.lock_timeout: must be from 10ms to 10s".into());
     }
     if !OBSERVER_INTERVALS.contains(&file.observer.interval()) {
-        errors.push("observer.interval: use 100ms to 60s".into());
+        errors.push("observer.interval: must be from 100ms to 60s".into());
     }
     if let Some(url) = &file.webhook.url
         && !is_web_url(url)

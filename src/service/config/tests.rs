@@ -55,16 +55,19 @@ fn an_error_has_the_key_and_the_remedy_but_not_the_value() {
         ("http.listen = 'secret'", "http.listen: expected an address"),
         (
             "http.admin_tokens = ['secret']",
-            "[0]: expected the place of the token",
+            "[0]: expected the file or variable that holds the token",
         ),
-        ("database.url = 'secret'", "database.url: write it as a URL"),
+        (
+            "database.url = 'secret'",
+            "database.url: the value must be a URL",
+        ),
         (
             "webhook.url = 'ftp://secret'",
             "webhook.url: expected a URL",
         ),
         (
             "databases.a.url = 'secret'",
-            "databases.a: write it as a URL",
+            "databases.a: the value must be a URL",
         ),
         (
             "database = { url = 'secret', file = 'secret' }",
@@ -107,7 +110,11 @@ fn each_setting_of_an_inbox_is_also_a_variable() {
 
     for (name, value, expected) in [
         ("INBOXD_AHEAD", "secret", "INBOXD_AHEAD: expected a number"),
-        ("INBOXD_AHEAD", "0", "INBOXD_AHEAD: use 1 to 366 days"),
+        (
+            "INBOXD_AHEAD",
+            "0",
+            "INBOXD_AHEAD: must be from 1 to 366 days",
+        ),
         ("INBOXD_ON_EXPIRY", "secret", "expected `drop` or `keep`"),
     ] {
         let error = load_config("", &[(name, value)]).err().unwrap().to_string();

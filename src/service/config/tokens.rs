@@ -30,7 +30,8 @@ pub(crate) struct Http {
 #[derive(Debug, Deserialize)]
 #[serde(
     deny_unknown_fields,
-    expecting = "the place of the token, as in { name = \"ops\", variable = \"OPS_TOKEN\" }"
+    expecting = "the file or variable that holds the token, as in { name = \"ops\", variable = \
+         \"OPS_TOKEN\" }"
 )]
 struct TokenSource {
     name: String,
@@ -75,12 +76,14 @@ impl Token {
     pub(crate) fn secret(&self) -> Result<SecretString> {
         let text = match &self.secret {
             Secret::Fixed(secret) => secret.expose_secret(),
-            Secret::File(path) => &fs::read_to_string(path).context("cannot read the file")?,
+            Secret::File(path) => {
+                &fs::read_to_string(path).context("cannot read the token's file")?
+            }
         };
         let text = text.trim();
         ensure!(
             text.chars().count() >= MIN_TOKEN_CHARACTERS,
-            "use at least {MIN_TOKEN_CHARACTERS} characters"
+            "a token must have at least {MIN_TOKEN_CHARACTERS} characters"
         );
         Ok(text.into())
     }
@@ -95,7 +98,7 @@ impl TokenSource {
                 Some(text) => Ok(Secret::Fixed(text.as_str().into())),
                 None => bail!("the environment variable is not set"),
             },
-            (Some(_), Some(_)) | (None, None) => bail!("set either file or variable"),
+            (Some(_), Some(_)) | (None, None) => bail!("set exactly one of file and variable"),
         }
     }
 }

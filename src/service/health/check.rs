@@ -284,7 +284,10 @@ pub(crate) fn mark_unreadable(mut last: Snapshot, error: &Error) -> Snapshot {
 
 /// The snapshot of a database whose first health check has not ended.
 pub(crate) fn unchecked_snapshot() -> Snapshot {
-    let mut problem = Problem::warning(ProblemKind::Database, "The first check has not ended");
+    let mut problem = Problem::warning(
+        ProblemKind::Database,
+        "The first health check has not finished yet",
+    );
     problem.since = clock::now();
     Snapshot {
         stale: true,

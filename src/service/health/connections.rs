@@ -26,12 +26,13 @@ pub(super) fn shortage_problem(connections: &Connections, open: &[OpenProblem]) 
     let summary = "The server is short of connections";
     let problem = Problem::warning(ProblemKind::Connections, summary)
         .detail(format!(
-            "{used} of {allowed} connections are in use, {used_by_inboxd} of them by inboxd. \
-             Consumers and runs may be refused."
+            "{used} of {allowed} connections are in use, {used_by_inboxd} of them by inboxd. The \
+             server may refuse new connections from consumers and for maintenance runs."
         ))
         .remedy(
-            "Raise max_connections, or shrink the pools. Each replica of inboxd takes one \
-             connection for each database, and four more.",
+            "Raise max_connections, or reduce the size of your connection pools. Each inboxd \
+             instance keeps one connection to each database, and opens up to four more on each \
+             server for maintenance runs.",
         );
     Some(problem)
 }
@@ -61,7 +62,8 @@ pub(super) fn unreadable_database_problem(error: &Error) -> Problem {
     let mut problem = Problem::failing(ProblemKind::Database, title);
     if error.kind == ErrorKind::Unreachable {
         problem = problem.detail(
-            "Consumers probably cannot reach it either. Their messages stay at the broker.",
+            "Consumers probably cannot reach the database either. Their messages remain at the \
+             message broker.",
         );
     }
     problem.caused_by(error).remedy(remedy_for(error))
@@ -71,7 +73,7 @@ pub(super) fn unreadable_database_problem(error: &Error) -> Problem {
 /// meanwhile, because they keep their connection.
 pub(crate) fn failed_start_problem(error: &Error) -> Problem {
     Problem::warning(ProblemKind::RunFailed, "Maintenance runs cannot start")
-        .detail("No day is created or removed, and nothing is repaired.")
+        .detail("No partitions are created or removed, and nothing is repaired automatically.")
         .caused_by(error)
         .remedy(remedy_for(error))
 }
@@ -82,7 +84,7 @@ pub(crate) fn unrecorded_runs_problem(error: &Error) -> Problem {
         ProblemKind::RunFailed,
         "Maintenance runs cannot be recorded",
     )
-    .detail("The history does not show what the last run has done.")
+    .detail("inboxd's history does not show what the last maintenance run did.")
     .caused_by(error)
     .remedy(remedy_for(error))
 }
@@ -90,15 +92,23 @@ pub(crate) fn unrecorded_runs_problem(error: &Error) -> Problem {
 /// Returns the remedy for a failed connection, or a general one for any other error.
 fn remedy_for(error: &Error) -> &'static str {
     match error.kind {
-        ErrorKind::Unreachable => "Check that the server runs, and that its address is right.",
+        ErrorKind::Unreachable => {
+            "Check that the PostgreSQL server is running, and that its address in the database URL \
+             is correct."
+        }
         ErrorKind::NoUrl => {
-            "Provide the URL. A file is read for each connection, and a variable at the start."
+            "Provide the database URL. A file that contains the URL is read again for each \
+             connection. An environment variable is read only when inboxd starts."
         }
-        ErrorKind::LoginRefused => "Check the user and the password in the URL, and pg_hba.conf.",
+        ErrorKind::LoginRefused => {
+            "Check the user name and the password in the database URL, and the server's \
+             pg_hba.conf."
+        }
         ErrorKind::NoDatabase => {
-            "Correct its name in the URL, or remove the database from the configuration."
+            "Correct the database name in the URL, or remove the database from inboxd's \
+             configuration."
         }
-        ErrorKind::NoFreeConnection => "End idle sessions, or raise the limit of connections.",
-        _ => "Remove the cause that the error names.",
+        ErrorKind::NoFreeConnection => "End idle sessions, or raise the connection limit.",
+        _ => "Fix the cause of the error.",
     }
 }

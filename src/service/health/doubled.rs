@@ -35,25 +35,29 @@ fn doubled_messages_problem(inbox: &Inbox, inboxd: &Command) -> Problem {
 
     Problem::warning(ProblemKind::DoubledMessages, summary)
         .detail(
-            "Each is stored in two days, and was probably processed twice. The history has the \
-             time and the cause. An undo cannot finish while both rows exist.",
+            "Each affected message is stored in two partitions, and was probably processed twice. \
+             inboxd's history shows when and why duplicate detection was interrupted. The inbox \
+             cannot be converted back to an ordinary table while both rows of a message exist.",
         )
         .remedy(format!(
-            "List the messages before their days expire, with `{}`. Correct what they have done, \
-             and then run {}.",
+            "Before their partitions expire, list the affected messages with `{}`. Correct the \
+             effects of processing them twice, and then run {} to dismiss this warning.",
             steps::doubled_messages_sql(inbox),
             acknowledge_command(inbox, inboxd)
         ))
 }
 
 fn failed_count_problem(inbox: &Inbox, error: &Error, inboxd: &Command) -> Problem {
-    let summary = "the doubled messages cannot be counted";
+    let summary = "the messages that were processed twice cannot be counted";
     Problem::warning(ProblemKind::FailedCount, summary)
-        .detail("Messages may have been processed twice. The history has the time and the cause.")
+        .detail(
+            "Messages may have been processed twice. inboxd's history shows when and why duplicate \
+             detection was interrupted.",
+        )
         .caused_by(error)
         .remedy(format!(
-            "Remove the cause that the error names, and run {}. Or list the messages yourself with \
-             `{}`, and then run {}.",
+            "Fix the cause of the error, and then run {}. Alternatively, list the affected \
+             messages yourself with `{}`, and then run {} to dismiss this warning.",
             inboxd.with("run"),
             steps::doubled_messages_sql(inbox),
             acknowledge_command(inbox, inboxd)

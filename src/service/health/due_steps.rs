@@ -6,7 +6,7 @@ use chrono::TimeDelta;
 use super::{Problem, ProblemKind, remedies};
 use crate::service::{
     error::{Error, ErrorKind},
-    format::{date, rounded, time},
+    format::{count, date, rounded, time},
     inbox::{Day, Inbox, Partition, Stage},
     plan::{Action, Phase, Step, Target, plan},
     postgres::{RunRecord, StepRecord, ddl::lock_limits, remedy_sql, store::runs::Retry},
@@ -16,13 +16,14 @@ use crate::service::{
 /// A new partition is due each midnight. A run gets this long to create it before a warning.
 const TIME_FOR_NEW_DAY: TimeDelta = TimeDelta::minutes(15);
 
-const LAST_DAY_GROWS: &str = "Inserts go on: the last day takes all later messages, and grows.";
+const LAST_DAY_GROWS: &str = "Inserts continue to work. The last partition that accepts inserts \
+                              receives all later messages, and keeps growing.";
 const MESSAGES_UNAFFECTED: &str = "Messages are not affected.";
 const NONE_FOR_TODAY: &str = "no partition for today";
-const REMOVE_CAUSE: &str = "Remove the cause. The next run tries again.";
-const ALLOW_LONGER_WAIT: &str = "The next run tries again. If the consumers' transactions overlap \
-    without a pause, set schedule.lock_timeout to more than the longest of them. Inserts can then \
-    wait for that long.";
+const REMOVE_CAUSE: &str = "Fix the cause of the error. The next maintenance run will try again.";
+const ALLOW_LONGER_WAIT: &str = "The next maintenance run will try again. If the consumers' \
+    transactions overlap so that one is always open, set schedule.lock_timeout to more than the \
+    duration of the longest transaction. Inserts can then be blocked for that long.";
 
 /// The steps that are due for one inbox, and what became of them in the last run.
 pub(super) struct DueSteps<'a> {
@@ -102,9 +103,10 @@ impl<'a> DueSteps<'a> {
         let kind = ProblemKind::MissingPartition;
         let summary = match days.len() {
             1 => format!("no partition for {}", date(first_start)),
-            count => format!(
-                "no partition for {count} days, the first is {}",
-                date(first_start)
+            number => format!(
+                "no partition for {} and {}",
+                date(first_start),
+                count(number - 1, "more day")
             ),
         };
         let last_open_day = self.inbox.last_open_day();
@@ -115,12 +117,13 @@ impl<'a> DueSteps<'a> {
             Problem::warning(kind, summary).detail(LAST_DAY_GROWS)
         } else if first_start > now {
             let detail = format!(
-                "Inserts fail from then on, in {}.",
+                "Inserts will start to fail in {}, when the first day without a partition begins.",
                 rounded(first_start - now)
             );
             Problem::warning(kind, summary).detail(detail)
         } else {
-            Problem::warning(kind, summary).detail("Messages of that day are not recognised.")
+            Problem::warning(kind, summary)
+                .detail("Messages of a day that has no partition are not recognised as duplicates.")
         };
         Some(self.with_cause_and_remedy(Phase::Provide, problem))
     }
@@ -163,7 +166,10 @@ impl<'a> DueSteps<'a> {
             return None;
         }
 
-        let summary = format!("the days after {} are not open", date(last_open.start()));
+        let summary = format!(
+            "the partitions after {} do not accept inserts yet",
+            date(last_open.start())
+        );
         let problem =
             Problem::warning(ProblemKind::MissingPartition, summary).detail(LAST_DAY_GROWS);
         Some(self.with_cause_and_remedy(Phase::Open, problem))
@@ -184,8 +190,14 @@ impl<'a> DueSteps<'a> {
         }
 
         let problem = Problem::failing(ProblemKind::MissingPartition, NONE_FOR_TODAY)
-            .detail("Inserts fail. This day was removed, and is not created again.")
-            .remedy("Check the clocks. If they are right, restore the day or create it by hand.");
+            .detail(
+                "Inserts fail. inboxd has already removed today's partition as expired, and will \
+                 not create it again.",
+            )
+            .remedy(
+                "Check the clocks of the database server and the inboxd host. If they are correct, \
+                 restore the partition or create it manually.",
+            );
         Some(problem)
     }
 
@@ -204,7 +216,10 @@ impl<'a> DueSteps<'a> {
         let problem = problem
             .detail("The configured settings are not stored in the database.")
             .caused_by(error)
-            .remedy("Correct the configuration file or the variables, or remove the cause.");
+            .remedy(
+                "Correct the configuration file or the environment variables, or fix the cause of \
+                 the error.",
+            );
         Some(problem)
     }
 
@@ -226,14 +241,16 @@ impl<'a> DueSteps<'a> {
         }
 
         let detail = format!(
-            "Since {}, each run has found an old snapshot on a standby. Messages are not affected. \
-             From {} on, inboxd removes regardless, which can cancel queries on the standby.",
+            "Since {}, every maintenance run has found an old snapshot on a standby, and has \
+             postponed its removals. Messages are not affected. From {} onwards, inboxd will no \
+             longer wait, and its removals can then cancel queries on the standby.",
             time(since),
             time(since + self.observation.max_postponement),
         );
-        let remedy = "End the long query or dump on the standby, or the long transaction on the \
-                      primary. Or set schedule.cron to a time at which the standby is idle. If it \
-                      is never idle, set schedule.max_postponement to 0s.";
+        let remedy = "End the long-running query or dump on the standby, or the long-running \
+                      transaction on the primary. Alternatively, set schedule.cron to a time at \
+                      which the standby is idle. If the standby is never idle, set \
+                      schedule.max_postponement to 0s.";
         let summary = "removals are waiting for a standby";
         let problem = Problem::warning(ProblemKind::Removal, summary)
             .detail(detail)
@@ -249,10 +266,13 @@ impl<'a> DueSteps<'a> {
             .into_iter()
             .find(|error| error.kind != ErrorKind::Busy)?;
 
-        let problem = Problem::warning(ProblemKind::Removal, "an old filter cannot be removed")
-            .detail(MESSAGES_UNAFFECTED)
-            .caused_by(&without_hint(error))
-            .remedy(REMOVE_CAUSE);
+        let problem = Problem::warning(
+            ProblemKind::Removal,
+            "an old duplicate filter cannot be removed",
+        )
+        .detail(MESSAGES_UNAFFECTED)
+        .caused_by(&without_hint(error))
+        .remedy(REMOVE_CAUSE);
         Some(problem)
     }
 
@@ -262,14 +282,19 @@ impl<'a> DueSteps<'a> {
         let first = errors.first()?;
         let remedy = match first.kind {
             _ if self.may_need_longer_wait(first) => ALLOW_LONGER_WAIT,
-            ErrorKind::Busy => "Removal goes on by itself once that transaction ends.",
-            ErrorKind::UnfinishedWork => "Finish that work, or delete its rows.",
+            ErrorKind::Busy => {
+                "The removal will continue automatically after the blocking transaction has ended."
+            }
+            ErrorKind::UnfinishedWork => {
+                "Finish the work for the rows that match the keep_while condition, or delete those \
+                 rows."
+            }
             // No other kind of error has a remedy of its own.
             _ => REMOVE_CAUSE,
         };
         let summary = match errors.len() {
-            1 => "an expired day cannot be removed".into(),
-            days => format!("{days} expired days cannot be removed"),
+            1 => "an expired partition cannot be removed".into(),
+            days => format!("{days} expired partitions cannot be removed"),
         };
 
         let mut problem = Problem::warning(ProblemKind::Removal, summary)
@@ -289,8 +314,9 @@ impl<'a> DueSteps<'a> {
 
         let summary = "the duplicate filter is out of date";
         let problem = Problem::warning(ProblemKind::Filter, summary).detail(
-            "Duplicates are still detected, but inserts are slower. Partitions still expire, unless \
-             an open transaction keeps them from being closed to inserts.",
+            "The duplicate filter saves most inserts from searching older partitions. While it is \
+             out of date, duplicates are still detected, but inserts are slower. Partitions still \
+             expire, unless an open transaction prevents inboxd from closing them to new rows.",
         );
         let mut problem = self.with_cause_and_remedy(Phase::Close, problem);
         // During a pause nothing is retried, so the remedy to resume stays.
@@ -298,7 +324,8 @@ impl<'a> DueSteps<'a> {
             && self.observation.pause.is_none()
         {
             problem = problem.remedy(format!(
-                "Remove the cause, and run {}. The service tries again at {}.",
+                "Fix the cause of the error, and then run {}. Otherwise the inboxd service will \
+                 try again at {}.",
                 self.inboxd.with("run"),
                 time(retry.at)
             ));
@@ -314,8 +341,10 @@ impl<'a> DueSteps<'a> {
         }
 
         let detail = format!(
-            "{} of its {} buckets have overflowed. Duplicates are still detected, but an insert \
-             that belongs to one of those buckets searches all partitions, which is slower.",
+            "The duplicate filter saves most inserts from searching older partitions, but {} of \
+             its {} hash buckets have overflowed. Duplicates are still detected. However, an \
+             insert whose message key falls into one of those buckets searches all partitions, \
+             which is slower.",
             filter.missing_buckets, filter.buckets
         );
         let repair = self.inboxd.with("repair").with_inbox(self.inbox.name());
@@ -335,7 +364,9 @@ impl<'a> DueSteps<'a> {
         let parent = &self.inbox.parent;
         let owner = &parent.owner.name;
         if !parent.owner.is_available {
-            format!("Run inboxd as {owner}, or as a member of that role.")
+            format!(
+                "Make inboxd connect as the inbox's owner, {owner}, or as a member of that role."
+            )
         } else if !parent.owner_may_create {
             let schema = self.inbox.object_names().prefix.schema;
             remedies::sql_remedy([remedy_sql::grant_create(&schema, owner)])

@@ -17,7 +17,7 @@ use crate::service::{
 
 pub(crate) const NO_COUNTS: &str = "The server setting track_counts is off.";
 
-const NOT_MEASURED: &str = "A day is locked, or its server does not answer.";
+const NOT_MEASURED: &str = "A partition is locked, or the server that stores it does not respond.";
 
 const SECONDS_PER_DAY: u64 = 86_400;
 
@@ -38,39 +38,45 @@ pub(crate) struct InboxView {
     /// The name of the inbox table.
     #[schema(value_type = String)]
     pub(crate) name: QualifiedName,
-    /// The health of this inbox: the severity of its worst problem, or healthy.
+    /// The inbox's health status: the severity of its worst problem, or `healthy` if it has none.
     pub(crate) status: Status,
-    /// The column that decides a row's partition.
+    /// The column that determines a row's partition.
     #[schema(value_type = String)]
     pub(crate) partition_by: PartitionBy,
     /// The columns that identify a message.
     pub(crate) key: Vec<String>,
-    /// The inbox's stored settings, such as its retention. `None` if the table is not an inbox.
+    /// The rules that are stored with the inbox, such as its retention period. `null` if the table
+    /// is not an inbox.
     #[schema(value_type = Option<Object>)]
     pub(crate) policy: Option<Policy>,
-    /// The minimum number of days for which duplicates are detected. `None` if unknown.
+    /// The minimum number of days for which duplicates are detected. `null` if unknown.
     pub(crate) retention_days: Option<u64>,
-    /// The seconds until the inbox runs out of partitions. `None` if it never does, or if unknown.
+    /// The number of seconds until the partitions that were created in advance are used up. `null`
+    /// if the inbox cannot run out of partitions, or if the time is unknown.
     pub(crate) runway_seconds: Option<i64>,
-    /// The size of all partitions and of the duplicate filter on disk.
+    /// The size of all partitions and of the duplicate filter on disk, in bytes.
     pub(crate) bytes: Option<i64>,
-    /// The dead rows in all partitions, left by rollbacks, updates and duplicates of earlier days.
+    /// The number of dead rows in all partitions. They are left by rollbacks, by updates, and by
+    /// duplicates of messages from earlier days.
     pub(crate) dead_rows: Option<i64>,
     /// The total number of vacuums of the inbox's current partitions.
     pub(crate) vacuums: Option<i64>,
-    /// The messages that an exposure has doubled, until an operator acknowledges them.
+    /// The number of messages that were processed twice while duplicate detection was interrupted.
+    /// They are reported until an operator acknowledges them.
     pub(crate) doubled_messages: i64,
-    /// How far the build of the duplicate filter has come. `None` if the filter is complete.
+    /// The progress of building the duplicate filter, which saves most inserts from searching older
+    /// partitions. `null` if the filter is complete.
     pub(crate) filter_progress: Option<FilterProgress>,
-    /// The days that an operator has protected from removal with a hold, each with its reason.
+    /// The days whose partitions a retention hold protects from removal, each with its reason.
     #[schema(value_type = Object)]
     pub(crate) holds: BTreeMap<Day, String>,
-    /// For each statistic that is `None`, the name of its field and the reason why it is unknown.
+    /// For each statistic that is `null`, the name of its field and the reason why it is unknown.
     #[schema(value_type = Object)]
     pub(crate) unknown: BTreeMap<Measure, &'static str>,
     /// The number of new messages that were committed in the last minute.
     pub(crate) new_per_minute: Option<u64>,
-    /// The duplicates skipped in the last minute. Those that raise a unique violation are left out.
+    /// The number of duplicates that were skipped in the last minute. Duplicates that raise a
+    /// unique violation are not counted.
     pub(crate) duplicates_per_minute: Option<u64>,
     /// The number of new messages since this process started. `None` if they cannot be counted.
     #[serde(skip)]
@@ -78,7 +84,8 @@ pub(crate) struct InboxView {
     /// The number of duplicates since this process started. `None` if they cannot be counted.
     #[serde(skip)]
     pub(crate) duplicates: Option<u64>,
-    /// The new messages per minute, oldest first, for up to an hour since the service started.
+    /// The number of new messages in each minute of the last hour, oldest first. The list is
+    /// shorter if the service started less than an hour ago.
     pub(crate) last_hour: Vec<u64>,
     /// The partitions of the inbox, oldest first, including missing and lost ones.
     pub(crate) partitions: Vec<PartitionView>,

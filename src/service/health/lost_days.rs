@@ -52,8 +52,9 @@ fn gone_days_problem(inbox: &Inbox, gone: &[&Partition], inboxd: &Command) -> Op
             effect_of_loss(inbox)
         ))
         .remedy(format!(
-            "If you have the table or a backup, insert its messages into the inbox as a consumer \
-             does. Accept the loss of the rest with {acknowledge}."
+            "If you still have the table or a backup, insert its messages into the inbox in the \
+             same way as a consumer does. To accept the loss of any messages that you cannot \
+             restore, run {acknowledge}."
         ));
     Some(problem)
 }
@@ -65,7 +66,11 @@ fn detached_days_problem(
     due: &DueSteps,
     inboxd: &Command,
 ) -> Option<Problem> {
-    let summary = format!("the messages of {} are detached", describe_days(detached)?);
+    let days = describe_days(detached)?;
+    let summary = match detached.len() {
+        1 => format!("the partition for {days} is detached"),
+        _ => format!("the partitions for {days} are detached"),
+    };
     let effect = if inbox.accepts_messages(observation.now) {
         effect_of_loss(inbox)
     } else {
@@ -99,8 +104,9 @@ fn remedy_for_detached(
         .collect();
     if !restore_comments.is_empty() {
         return Some(format!(
-            "{} The next run then attaches the table, and it expires like any day. If you have \
-             emptied it or want to keep it, run {acknowledge} instead.",
+            "{} The next maintenance run then attaches the table again, and it expires like any \
+             other partition. If you have emptied the table or want to keep it, run {acknowledge} \
+             instead.",
             remedies::sql_remedy(restore_comments)
         ));
     }
@@ -115,16 +121,23 @@ fn remedy_for_detached(
         return Some(format!("{remedy} Then run {run}."));
     }
 
-    due.has_failed(Phase::Provide)
-        .then(|| format!("Remove the cause, and run {run}. Or give the day up with {acknowledge}."))
+    due.has_failed(Phase::Provide).then(|| {
+        format!(
+            "Fix the cause of the error, and then run {run}. Alternatively, accept the loss of the \
+             detached messages with {acknowledge}."
+        )
+    })
 }
 
 fn effect_of_loss(inbox: &Inbox) -> &'static str {
     match inbox.partition_by {
-        PartitionBy::InboxDay => "These messages are processed again if they are delivered again.",
+        PartitionBy::InboxDay => {
+            "If one of the affected messages is delivered again, it is processed a second time."
+        }
         PartitionBy::MessageId => {
-            "Ids of a day without a partition are refused. With an empty partition, they are \
-             processed again."
+            "While a day has no partition, inserts of UUIDv7 ids from that day are rejected. If \
+             the day has an empty partition, its messages are processed a second time when they \
+             are delivered again."
         }
     }
 }

@@ -28,13 +28,17 @@ pub(crate) struct PartitionView {
     pub(crate) to: Option<DateTime<Utc>>,
     /// The estimated number of rows.
     pub(crate) rows_estimate: Option<i64>,
+    /// The number of dead rows.
     pub(crate) dead_rows: Option<i64>,
+    /// The number of times that the partition has been vacuumed.
     pub(crate) vacuums: Option<i64>,
-    /// The size of the partition on disk.
+    /// The size of the partition on disk, in bytes.
     pub(crate) bytes: Option<i64>,
-    /// From when on a scheduled run removes it. `None` if no removal is planned.
+    /// The earliest time at which a scheduled maintenance run removes the partition. `null` if no
+    /// removal is planned.
     pub(crate) removal_at: Option<DateTime<Utc>>,
-    /// The reason that an operator gave for holding the partition. `None` if it is not on hold.
+    /// The reason for the partition's retention hold, which protects it from removal. `null` if the
+    /// partition has no retention hold.
     pub(crate) hold: Option<String>,
 }
 
@@ -49,11 +53,12 @@ pub(crate) enum PartitionState {
     Ahead,
     /// New messages are inserted into this partition now.
     Today,
-    /// The partition's day is over, and its messages are still within the retention.
+    /// The partition's day is over, and its messages are still within the retention period.
     Past,
-    /// The partition's retention is over, and it will be removed after the removal delay.
+    /// The partition has expired. It will be removed after the removal delay, which is the time for
+    /// which an expired partition is still kept.
     Expiring,
-    /// An operator has put the partition on hold, so it is not removed.
+    /// An operator has placed a retention hold on the partition, so it is not removed.
     Held,
     /// The partition was dropped, truncated or detached, and nobody has acknowledged the loss.
     Lost,

@@ -33,7 +33,7 @@ pub(crate) enum Status {
     /// The health check has found no problem.
     #[default]
     Healthy,
-    /// Messages are processed once, but something needs attention.
+    /// Each message is currently processed once, but something needs attention.
     Warning,
     /// Inserts fail, or messages can be lost or processed twice.
     Failing,
@@ -102,7 +102,7 @@ pub(crate) struct Problem {
     /// The affected inboxes. Empty if the problem concerns the whole database.
     #[schema(value_type = Vec<String>)]
     pub(crate) inboxes: Vec<QualifiedName>,
-    /// A one-line description of the problem. It never quotes an error message of the database.
+    /// A one-line description of the problem. It never quotes a database error message.
     pub(crate) title: String,
     /// The title without the names of the inboxes.
     #[serde(skip)]
@@ -111,8 +111,9 @@ pub(crate) struct Problem {
     pub(crate) since: DateTime<Utc>,
     /// The consequence of the problem, and PostgreSQL's error message if there is one.
     pub(crate) detail: String,
-    /// How to fix the problem, with commands in backticks. No such command deletes a message, turns
-    /// off duplicate detection, or disables or drops an object that inboxd did not create.
+    /// How to fix the problem, with commands in backticks. These commands never delete the last
+    /// row of a message, turn off duplicate detection, or disable or drop an object that inboxd did
+    /// not create.
     pub(crate) remedy: Option<String>,
     #[serde(skip)]
     errors: Vec<Error>,

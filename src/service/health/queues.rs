@@ -115,7 +115,7 @@ impl Head {
             pid => format!("the open transaction of session {pid}"),
         };
         let seconds = PATIENCE.as_secs();
-        format!("Consumers have waited for {owner} for more than {seconds} seconds.")
+        format!("Consumers have been waiting for {owner} for more than {seconds} seconds.")
     }
 }
 

@@ -14,8 +14,8 @@ use crate::service::{
     run::command::Command,
 };
 
-const IN_CONSUMER: &str = "Move its logic into the consumer";
-const USE_NEWEST: &str = "Use the newest inboxd that has worked on this database.";
+const IN_CONSUMER: &str = "Any logic that you still need belongs in the consumer";
+const USE_NEWEST: &str = "Use the newest version of inboxd that has been used with this database.";
 
 /// Returns the problem that reports a defect. Its remedy has the SQL first, and then the advice.
 pub(super) fn defect_problem(defect: &Defect, inbox: &QualifiedName, inboxd: &Command) -> Problem {
@@ -85,54 +85,70 @@ fn consequence(defect: &Defect) -> String {
             "The insert of a duplicate can fail, and inboxd does not maintain this table."
         }
         Defect::UnreadablePolicy => {
-            "The policy is damaged, or is from another version of inboxd. Until it is readable, \
-             settings have no effect, and no day is removed."
+            "The policy (the retention period and other rules stored with the inbox) is damaged, \
+             or was written by another version of inboxd. Until inboxd can read the policy, the \
+             configured settings have no effect, and no partition is removed."
         }
         Defect::Guard(damage) if damage.can_double_messages() => {
             "Inserts can fail, and messages can be processed twice."
         }
         Defect::Guard(_) | Defect::DayConstraints(_) => "Inserts can fail.",
-        Defect::MissingChangeTrigger(_) => "The trigger inboxd_change is missing or was changed.",
+        Defect::MissingChangeTrigger(_) => {
+            "The trigger inboxd_change is missing or was changed, so inboxd may not notice that a \
+             partition is truncated."
+        }
         Defect::MissingCtidCheck => {
-            "The trigger inboxd_update or inboxd_delete is missing or was changed."
+            "The trigger inboxd_update or inboxd_delete is missing or was changed. A statement \
+             that selects rows by ctid alone may therefore change unrelated rows in other \
+             partitions."
         }
         Defect::UnprotectedDays(days) => &format!(
-            "A role that may read {} directly sees the rows that the policies hide.",
+            "A role that may read {} directly can see rows that the inbox's row-level security \
+             policies hide.",
             format::list(days)
         ),
         Defect::WrongIdentity(tables) => &format!(
-            "The replica identity of {} can make a duplicate fail, or stop a subscriber.",
+            "The replica identity of {} can make the insert of a duplicate fail, or can stop a \
+             logical replication subscriber.",
             format::list(tables)
         ),
         Defect::MissingKey { .. } => "Messages that are delivered again can be processed twice.",
         Defect::OtherUniqueIndexes(_) => {
-            "A new message fails or is skipped if it has the same values in that index."
+            "The insert of a new message fails or is skipped if a stored message has the same \
+             values in the columns of that index."
         }
         Defect::BeforeTriggers(_) => {
-            "If the trigger skips a row, that message counts as processed. The trigger also fires \
-             for duplicates."
+            "If the trigger skips a row, the consumer treats that message as already processed. \
+             The trigger also fires for duplicates."
         }
         Defect::AfterTriggers(_) => {
-            "The row of an earlier day's duplicate moves to today. Row triggers see a delete and \
-             an insert, and statement triggers an update."
+            "When a message from an earlier day is delivered again, inboxd moves its stored row to \
+             today's partition. Row-level triggers see this move as a delete and an insert. \
+             Statement-level triggers see it as an update."
         }
-        Defect::Rules(_) => "Inserts with `on conflict` fail, and others can be lost.",
+        Defect::Rules(_) => "Inserts with `on conflict` fail, and other inserts can be lost.",
         Defect::UnmarkedDays(_) => {
-            "The day is never removed, its holds are lost, and a truncation is not noticed."
+            "Without its \"Managed by inboxd\" comment, the partition will never be removed. Its \
+             retention holds are lost, and inboxd cannot detect that it has been truncated."
         }
-        Defect::UnloggedDays(_) => "Unlogged rows are lost in a crash or a failover.",
+        Defect::UnloggedDays(_) => {
+            "The rows of an unlogged partition are lost in a crash or a failover."
+        }
         Defect::ForcedRowSecurity => "The insert of a duplicate fails.",
         Defect::DefaultPartition(_) => {
-            "PostgreSQL cannot detach partitions concurrently while it exists."
+            "PostgreSQL cannot detach partitions concurrently while the table has a default \
+             partition."
         }
-        Defect::OtherOwner { .. } => "Inserts and runs can fail.",
+        Defect::OtherOwner { .. } => "Inserts and maintenance runs can fail.",
         Defect::NoAccess(_) => {
-            "Inserts fail. If a consumer is gone for good, take it out of consumer_roles."
+            "Inserts fail. If the consumer no longer exists, remove its role from the setting \
+             consumer_roles."
         }
         Defect::ClosedDatabase(_) => "Consumers cannot connect.",
-        Defect::HarmfulSetting(setting) => {
-            &format!("New sessions have {} = {}.", setting.name, setting.value)
-        }
+        Defect::HarmfulSetting(setting) => &format!(
+            "New sessions start with the setting {} = {}.",
+            setting.name, setting.value
+        ),
     };
     text.to_owned()
 }
@@ -142,50 +158,65 @@ fn advice(defect: &Defect, inbox: &QualifiedName, inboxd: &Command) -> Option<St
     let unmanage = inboxd.with("unmanage").with_inbox(inbox);
     let advice = match defect {
         Defect::NoTable => format!(
-            "Run {}. If the table was renamed, give it its old name again or change the settings. \
-             If it is gone for good, run {unmanage}.",
+            "To create the table, run {}. If the table was renamed, restore its old name instead, \
+             or change the name in inboxd's settings. If the table was dropped on purpose, run \
+             {unmanage}.",
             inboxd.with("init").with_inbox(inbox)
         ),
         Defect::NotManaged | Defect::OtherPartitionKey(_) => format!(
-            "Correct the settings, or see {}. If it is meant to be an ordinary table, run \
-             {unmanage}.",
+            "Correct inboxd's settings, or run {} to check whether the table can be converted into \
+             an inbox. If the table is meant to be an ordinary table, run {unmanage}.",
             inboxd.with("adopt --dry-run").with_inbox(inbox)
         ),
         Defect::UnknownKey => {
-            "Restore the columns and the trigger inboxd_key from a backup.".into()
+            "Restore the message key's columns and the trigger inboxd_key from a backup.".into()
         }
         Defect::TakenOverByCitus(foreign_keys) => advice_on_citus(foreign_keys, inbox, inboxd),
         Defect::NewerVersion => USE_NEWEST.into(),
         Defect::UnreadablePolicy => format!(
-            "{USE_NEWEST} If that does not help, correct inboxd's line in the comment of the \
-             partition column, or delete the line to get the last known policy back."
+            "{USE_NEWEST} If that does not help, correct inboxd's line in the comment on the \
+             partition key column. Alternatively, delete that line to restore the last known \
+             policy."
         ),
         Defect::MissingKey { .. } => {
-            "This keeps one row of each message, and blocks inserts while it runs.".into()
+            "These statements delete all but one row of each message, and block inserts while they \
+             run."
+                .into()
         }
-        Defect::OtherUniqueIndexes(indexes) => {
-            advice_on_foreign_objects("index", indexes, "Only the key of an inbox can be unique")
-        }
+        Defect::OtherUniqueIndexes(indexes) => advice_on_foreign_objects(
+            "index",
+            indexes,
+            "In an inbox, only the message key can be unique",
+        ),
         Defect::BeforeTriggers(triggers) | Defect::AfterTriggers(triggers) => {
             advice_on_foreign_objects("trigger", triggers, IN_CONSUMER)
         }
         Defect::Rules(rules) => advice_on_foreign_objects("rule", rules, IN_CONSUMER),
-        Defect::DayConstraints(constraints) => {
-            advice_on_foreign_objects("constraint", constraints, "Define it on the parent table")
-        }
+        Defect::DayConstraints(constraints) => advice_on_foreign_objects(
+            "constraint",
+            constraints,
+            "If you need the constraint, define it on the inbox table instead of on a partition",
+        ),
         Defect::ExhaustedSequences(names) => {
-            format!("Change {} and its column to bigint.", format::list(names))
+            format!(
+                "Change the type of the sequence {} and of its column to bigint.",
+                format::list(names)
+            )
         }
         Defect::ForcedRowSecurity => {
-            "Let consumers connect as a role that does not own the inbox. The policies then hold \
-             for them without being forced, and you can stop forcing them."
+            "Make consumers connect as a role that does not own the inbox. The row-level security \
+             policies then apply to the consumers without being forced, so you can stop forcing \
+             row-level security."
                 .into()
         }
         Defect::DefaultPartition(partition) => {
-            format!("Move its rows elsewhere, and detach {partition}.")
+            format!(
+                "Move the rows of the default partition {partition} to another table, and then \
+                 detach the partition."
+            )
         }
         Defect::NoAccess(missing) => advice_on_access(missing)?,
-        Defect::HarmfulSetting(_) => "Then let the consumers connect again.".into(),
+        Defect::HarmfulSetting(_) => "Then make the consumers reconnect.".into(),
         Defect::RenamedDayColumn(_)
         | Defect::Guard(_)
         | Defect::MissingChangeTrigger(_)
@@ -209,16 +240,20 @@ fn advice_on_citus(
 ) -> String {
     let names: Vec<&Identifier> = foreign_keys.iter().map(|key| &key.name).collect();
     let first_step = if names.is_empty() {
-        "Make it an ordinary table again with Citus's function undistribute_table".into()
+        "Convert the table back to an ordinary table with the Citus function undistribute_table"
+            .into()
     } else {
         format!(
-            "An inbox with the guard trigger cannot have a foreign key to a table that Citus \
-             manages, such as a reference table. Drop the foreign key {}",
+            "An inbox that uses the guard trigger to detect duplicates cannot have a foreign key \
+             to a table that Citus manages, such as a reference table. Drop the foreign key {}",
             format::list(&names)
         )
     };
     let adopt = inboxd.with("adopt").with_inbox(inbox);
-    format!("{first_step}. Then run {adopt} with the settings of its policy.")
+    format!(
+        "{first_step}. Then run {adopt} with the settings that the inbox had before, such as its \
+         retention period."
+    )
 }
 
 /// Returns advice for the consumer roles whose access cannot be restored by a `grant`, if any.
@@ -227,11 +262,12 @@ fn advice_on_access(missing: &[(Identifier, MissingAccess)]) -> Option<String> {
     for (role, access) in missing {
         if let MissingAccess::Existence = access {
             sentences.push(format!(
-                "The role {role} was dropped or renamed: restore it."
+                "The role {role} was dropped or renamed. Restore the role."
             ));
         } else if let MissingAccess::ExemptionFrom(policy) = access {
             sentences.push(format!(
-                "The policy {policy} refuses every row of {role}: ask its owner to correct it."
+                "The row-level security policy {policy} rejects every row that the role {role} \
+                 inserts. Ask the policy's owner to correct it."
             ));
         }
     }
@@ -249,8 +285,8 @@ fn advice_on_foreign_objects(noun: &str, objects: &[TableObject], hint: &str) ->
         .map(|object| format!("{} on {}", object.name, object.table))
         .collect();
     format!(
-        "Find out who has made the {noun} {}. If a tool such as pg_repack is at work, let it \
-         finish. Otherwise ask its owner to remove it. {hint}.",
+        "Find out who created the {noun} {}. If a tool such as pg_repack is using the {noun}, let \
+         the tool finish. Otherwise ask the {noun}'s owner to remove it. {hint}.",
         format::list(&names)
     )
 }
@@ -258,12 +294,17 @@ fn advice_on_foreign_objects(noun: &str, objects: &[TableObject], hint: &str) ->
 pub(super) fn unfinished_undo_problem(inbox: &Inbox, inboxd: &Command) -> Problem {
     let undo = inboxd.with("adopt --undo").with_inbox(inbox.name());
     let cancel = undo.with("--cancel");
-    Problem::warning(Kind::UnfinishedUndo, "an undo is not complete")
-        .detail("Messages are processed once, but nothing expires, and inserts can be slower.")
-        .remedy(format!(
-            "Unless it is still running, complete it with {undo}, or go back to daily partitions \
-             with {cancel}."
-        ))
+    Problem::warning(
+        Kind::UnfinishedUndo,
+        "the conversion back to an ordinary table is not complete",
+    )
+    .detail(
+        "Each message is still processed once, but no messages expire, and inserts can be slower.",
+    )
+    .remedy(format!(
+        "If the conversion is no longer running, complete it with {undo}, or return to daily \
+         partitions with {cancel}."
+    ))
 }
 
 pub(super) fn publication_problem(
@@ -280,13 +321,16 @@ pub(super) fn publication_problem(
 
     Problem::warning(Kind::Publication, summary)
         .detail(format!(
-            "{risk}. While it is stopped, its slot keeps WAL on this server."
+            "{risk}. While a subscriber is stopped, its replication slot retains WAL on this \
+             server."
         ))
         .remedy(format!(
-            "Give subscribers a publication that lists whole tables, includes deletes, and has \
-             the option publish_via_partition_root. The steps are in docs/replication.md, also for \
-             Debezium, whose events otherwise end in silence. Only if all of the publication's \
-             readers ignore the inbox and skip unknown tables, run {acknowledge}."
+            "Give subscribers a publication that lists whole tables rather than partitions, \
+             publishes deletes, and has the option publish_via_partition_root. The steps are in \
+             docs/replication.md. Debezium needs these steps too, or it can stop sending the \
+             inbox's events without reporting an error. You can dismiss this warning with \
+             {acknowledge}, but do so only if every reader of the publication ignores the inbox \
+             and skips unknown tables."
         ))
 }
 

@@ -32,9 +32,14 @@ fn unknown_retention_problem(inbox: &Inbox, inboxd: &Command) -> Option<Problem>
         .with("policy")
         .with_inbox(inbox.name())
         .with("--retention 30d --on-expiry drop");
-    let problem = Problem::warning(ProblemKind::UnknownRetention, "the retention is unknown")
-        .detail("No policy is stored with the table, so no day is removed.")
-        .remedy(format!("Store yours, as in {example}."));
+    let problem = Problem::warning(
+        ProblemKind::UnknownRetention,
+        "the retention period is unknown",
+    )
+    .detail("No retention policy is stored with the table, so inboxd removes no partitions.")
+    .remedy(format!(
+        "Store the retention period that you need, for example with {example}."
+    ));
     Some(problem)
 }
 
@@ -45,7 +50,7 @@ fn stricter_configuration_problem(inbox: &Inbox, inboxd: &Command) -> Option<Pro
         return None;
     }
 
-    let summary = "the stored policy keeps less than the configuration";
+    let summary = "the stored policy keeps less data than the configuration";
     let mut problem = Problem::warning(ProblemKind::PolicyMismatch, summary);
     let stored = Safeguards::of_policy(inbox.policy());
     for ((name, configured), (_, stored)) in zip(arguments(&more), arguments(&stored)) {
@@ -58,13 +63,19 @@ fn stricter_configuration_problem(inbox: &Inbox, inboxd: &Command) -> Option<Pro
         }
     }
     let consequence = match more.keep_while {
-        Some(_) => "This process removes no partition until the two conditions are the same.",
-        None => "This process removes only what both of them allow.",
+        Some(_) => {
+            "This inboxd process removes no partitions until the two keep_while conditions are the \
+             same."
+        }
+        None => {
+            "This inboxd process removes a partition only if both the stored policy and the \
+             configuration allow it."
+        }
     };
     Some(problem.detail(consequence).remedy(format!(
-        "If the configuration is right, as after the restore of a backup, run {}. If the stored \
-         policy is right, change the configuration file or the environment variable, and restart \
-         inboxd.",
+        "If the configuration is correct, for example because the database was restored from a \
+         backup, run {}. If the stored policy is correct, change the configuration file or the \
+         environment variable, and restart inboxd.",
         policy_command(inbox, &more, inboxd)
     )))
 }
@@ -82,8 +93,9 @@ fn loosened_policy_problem(inbox: &Inbox, now: DateTime<Utc>, inboxd: &Command) 
         problem = problem.detail(line);
     }
     Some(problem.remedy(format!(
-        "If that was a mistake, run {}, and correct any configuration that has the new value. \
-         Otherwise this warning ends with the first removal, or when you run {}.",
+        "If the change was a mistake, run {}, and correct any configuration that has the new \
+         value. Otherwise no action is needed: this warning ends when the first partition is \
+         removed, or when you run {}.",
         policy_command(inbox, &former, inboxd),
         inboxd.with("acknowledge --policy").with_inbox(inbox.name())
     )))
@@ -97,7 +109,7 @@ fn describe_changes(
     let retention = former.retention.zip(policy.retention).map(|(old, new)| {
         let [old_text, new_text, less] = [old, new, old - new].map(format::duration);
         (
-            format!("the retention was shortened from {old_text} to {new_text}"),
+            format!("the retention period was shortened from {old_text} to {new_text}"),
             format!(
                 "Messages are removed {less} earlier than before. A message that is redelivered \
                  after its removal is processed again."
@@ -111,13 +123,17 @@ fn describe_changes(
         };
         (
             format!("keep_while was {verb}"),
-            format!("Expired rows that only the former condition ({old}) has kept are removed."),
+            format!(
+                "Expired rows that were kept only because of the previous keep_while condition \
+                 ({old}) will now be removed."
+            ),
         )
     });
     let on_expiry = former.on_expiry.map(|_| {
         (
             "on_expiry was changed from keep to drop".to_owned(),
-            "Expired partitions are dropped, and no longer kept as ordinary tables.".to_owned(),
+            "Expired partitions will now be dropped instead of being kept as ordinary tables."
+                .to_owned(),
         )
     });
     [retention, keep_while, on_expiry].into_iter().flatten()

@@ -17,27 +17,27 @@ use crate::service::{
 /// The state of all inboxes.
 #[derive(Debug, Clone, Default, Serialize, ToSchema)]
 pub(crate) struct Snapshot {
-    /// The overall health: the severity of the worst problem, or healthy if there is none.
+    /// The overall health status: the severity of the worst problem, or `healthy` if there is none.
     pub(crate) status: Status,
-    /// When the database was last read, by the database's clock. `None` if it was never read.
+    /// When the database was last read, by the database's clock. `null` if it was never read.
     pub(crate) observed_at: Option<DateTime<Utc>>,
-    /// True if the latest check could not read the database, so the data here is out of date.
+    /// True if the latest health check could not read the database, so this data is out of date.
     pub(crate) stale: bool,
     /// The current problems, the most severe first. Inboxes with the same cause share one problem.
     pub(crate) problems: Vec<Problem>,
-    /// Changes of the server that would save work. They do not affect the status.
+    /// Suggested changes that would reduce the server's work. They do not affect the health status.
     pub(crate) advice: Vec<Advice>,
     /// The inboxes, sorted by name.
     pub(crate) inboxes: Vec<InboxView>,
-    /// The inboxes that get no test insert, because inboxd is not connected as their owner, or
-    /// because they have forced row-level security.
+    /// The inboxes that the health check does not test with an insert, because inboxd is not
+    /// connected as their owner, or because they have forced row-level security.
     #[schema(value_type = Vec<String>)]
     pub(crate) untested: Vec<QualifiedName>,
     /// The last maintenance run that has finished.
     pub(crate) last_run: Option<RunRecord>,
-    /// The end and the reason of the current pause. `None` if maintenance is not paused.
+    /// When the current maintenance pause ends, and its reason. `null` if there is no pause.
     pub(crate) paused: Option<Pause>,
-    /// The latest events of the history, newest first.
+    /// The latest events in the history, newest first.
     pub(crate) events: Vec<Event>,
 }
 

@@ -30,7 +30,7 @@ const MAX_GAP: u32 = 5;
 /// The number of waiting sessions that a problem names.
 const MAX_NAMED: usize = 3;
 
-const SUMMARY: &str = "consumers wait, and nothing commits";
+const SUMMARY: &str = "consumers are waiting, and none of them commits";
 
 /// The problem to report for each stalled inbox, by the oid of the inbox table.
 pub(super) type Stalls = BTreeMap<u32, Problem>;
@@ -202,8 +202,9 @@ fn waiting_consumers_problem(waits: &[String]) -> Problem {
     Problem::failing(ProblemKind::Stall, SUMMARY)
         .detail(named.join("\n"))
         .remedy(
-            "Find out why these sessions wait: pg_stat_activity has their statements. For \
-             SyncRep, bring the synchronous standby back. Consumers then go on.",
+            "Look up these sessions in pg_stat_activity to see their statements and why they are \
+             waiting. If the wait event is SyncRep, make the synchronous standby available again. \
+             Consumers continue once the cause is resolved.",
         )
 }
 
@@ -214,7 +215,8 @@ fn hanging_commit_problem() -> Problem {
             PATIENCE.as_secs()
         ))
         .remedy(
-            "Check the disk, and that the standbys of synchronous_standby_names are connected. \
-             Consumers go on once commits do.",
+            "Check the database server's disk, and check that the standbys in \
+             synchronous_standby_names are connected. Consumers continue as soon as commits \
+             succeed again.",
         )
 }

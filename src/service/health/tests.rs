@@ -196,7 +196,7 @@ fn many_days_that_cannot_be_removed_are_one_problem() {
     }));
     assert_eq!(
         only_problem(&evidence).title,
-        "inbox1: 2 expired days cannot be removed"
+        "inbox1: 2 expired partitions cannot be removed"
     );
 }
 

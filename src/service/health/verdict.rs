@@ -149,9 +149,9 @@ fn lock_or_stall_problem(inbox: &Inbox, evidence: &Evidence) -> Option<Problem> 
         return evidence.stalls.get(&inbox.parent.oid).cloned();
     };
 
-    let problem = Problem::failing(ProblemKind::Lock, "inserts wait for a lock")
+    let problem = Problem::failing(ProblemKind::Lock, "inserts are waiting for a lock")
         .detail(format!("{blocker}."))
-        .remedy("Inserts continue once that transaction ends.");
+        .remedy("Inserts will continue when the blocking transaction ends.");
     Some(problem)
 }
 
@@ -166,7 +166,7 @@ fn read_only_problem(observation: &Observation, known: &[Problem]) -> Option<Pro
 
     let problem = Problem::failing(ProblemKind::Insert, "inserts fail")
         .detail("The database is read-only.")
-        .remedy("Connect to the primary, or reset default_transaction_read_only.");
+        .remedy("Connect to the primary server, or reset default_transaction_read_only.");
     Some(problem)
 }
 
@@ -174,7 +174,10 @@ fn failed_insert_problem(inbox: &Inbox, error: &Error, inboxd: &Command) -> Prob
     if error.kind == ErrorKind::AcceptedTwice {
         let repair = inboxd.with("repair").with_inbox(inbox.name());
         return Problem::failing(ProblemKind::TestInsert, "duplicates are not recognised")
-            .detail("A test has delivered a stored message again, and it was accepted as new.")
+            .detail(
+                "As a test, inboxd inserted a stored message again, and the inbox accepted it as a \
+                 new message.",
+            )
             .remedy(format!("Run {repair}."));
     }
 
@@ -182,11 +185,14 @@ fn failed_insert_problem(inbox: &Inbox, error: &Error, inboxd: &Command) -> Prob
     // the disk and Citus shards, so their failures need another kind.
     if error.is_disk_full() {
         return Problem::failing(ProblemKind::Insert, "the disk is full")
-            .detail("Every insert that needs more space fails. A test has failed:")
+            .detail(
+                "Every insert that needs more disk space fails. inboxd's test of the inbox failed \
+                 with this error:",
+            )
             .caused_by(error)
             .remedy(
                 "Free space on the disk that holds the inbox, or enlarge that disk. To drop old \
-                 partitions at once, see \"When the disk is full\" in docs/operations.md.",
+                 partitions immediately, see \"When the disk is full\" in docs/operations.md.",
             );
     }
     let kind = if inbox.parent.is_distributed() {
@@ -195,20 +201,23 @@ fn failed_insert_problem(inbox: &Inbox, error: &Error, inboxd: &Command) -> Prob
         ProblemKind::TestInsert
     };
     Problem::failing(kind, "inserts fail")
-        .detail("A test of the inbox has failed:")
+        .detail("inboxd's test of the inbox failed with this error:")
         .caused_by(error)
-        .remedy("Remove the cause that the error names.")
+        .remedy("Fix the cause of the error.")
 }
 
 fn failed_redelivery_problem(error: &Error) -> Problem {
     let summary = "redeliveries of some stored messages fail";
     Problem::warning(ProblemKind::TestInsert, summary)
         .detail(
-            "New messages are accepted. But older rows violate a constraint that was added as \
-             `not valid`, so their duplicates get this error instead of being skipped:",
+            "New messages are accepted. However, some older rows violate a constraint that was \
+             added as `not valid`. When one of those messages is delivered again, its insert fails \
+             with this error instead of being skipped:",
         )
         .caused_by(error)
-        .remedy("Update those rows so that they satisfy the constraint, or let them expire.")
+        .remedy(
+            "Update the older rows so that they satisfy the constraint, or wait until they expire.",
+        )
 }
 
 /// Reports the error that ended the last run, unless a known problem quotes it already.
@@ -227,15 +236,20 @@ fn no_inbox_problem(observation: &Observation, inboxd: &Command) -> Option<Probl
         return None;
     }
 
-    let remedy = format!("Run {} or {}.", inboxd.with("init"), inboxd.with("adopt"));
+    let remedy = format!(
+        "Create an inbox with {}, or convert an existing table with {}.",
+        inboxd.with("init"),
+        inboxd.with("adopt")
+    );
     Some(Problem::warning(ProblemKind::NoInbox, "This database has no inbox").remedy(remedy))
 }
 
 fn wrong_clock_problem(observation: &Observation) -> Option<Problem> {
     let difference = format::rounded(observation.excessive_clock_difference()?);
-    let summary = format!("The clocks of database and host differ by {difference}");
+    let summary =
+        format!("The clocks of the database server and the inboxd host differ by {difference}");
     let problem = Problem::warning(ProblemKind::Clock, summary)
-        .detail("Nothing is removed until they agree.")
+        .detail("inboxd removes no partitions until the clocks agree.")
         .remedy("Check the time synchronisation of both hosts.");
     Some(problem)
 }

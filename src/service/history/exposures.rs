@@ -60,7 +60,7 @@ pub(super) fn ended_event(
     );
 
     Event {
-        detail: Some(format!("The cause: {}.", exposure.title)),
+        detail: Some(format!("Cause: {}.", exposure.title)),
         // The caller sets the event's inboxes, because there can be several.
         ..Event::new(EventKind::Exposure, None, title(inboxes, &summary))
     }

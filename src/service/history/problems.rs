@@ -27,7 +27,7 @@ pub(super) fn ended_event(
     at: DateTime<Utc>,
 ) -> Event {
     let description = format!(
-        "Ended after {}: {}",
+        "Problem ended after {}: {}",
         format::elapsed(at - problem.since),
         title(inboxes, &problem.title)
     );

@@ -70,7 +70,7 @@ impl FromStr for Day {
         match NaiveDate::parse_from_str(text, "%Y-%m-%d").map(Self) {
             // chrono also accepts other spellings, such as `2026-1-1`.
             Ok(day) if day.to_string() == text => Ok(day),
-            Ok(_) | Err(_) => Err("not a day; write it as YYYY-MM-DD"),
+            Ok(_) | Err(_) => Err("not a valid date; write it as YYYY-MM-DD"),
         }
     }
 }

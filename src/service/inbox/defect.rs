@@ -12,16 +12,16 @@ pub(crate) enum Defect {
     NoTable,
     #[error("the table is not an inbox")]
     NotManaged,
-    #[error("a newer inboxd has installed its guard")]
+    #[error("the guard trigger was installed by a newer version of inboxd")]
     NewerVersion,
     #[error("the table is not partitioned by {0}")]
     OtherPartitionKey(PartitionBy),
     #[error("the column inbox_day was renamed")]
     RenamedDayColumn(Identifier),
-    #[error("the columns of the key are unknown or gone")]
+    #[error("the columns of the message key are unknown or no longer exist")]
     UnknownKey,
     /// Has the table's foreign keys, one of which is the usual cause.
-    #[error("Citus has taken over the table, and the guard trigger does not work there")]
+    #[error("the table is now managed by Citus, so the guard trigger does not work")]
     TakenOverByCitus(Vec<TableObject>),
 
     // The next maintenance run repairs the following defects.
@@ -29,52 +29,52 @@ pub(crate) enum Defect {
     Guard(GuardDefect),
     #[error("the trigger that detects a truncated partition is missing or was changed")]
     MissingChangeTrigger(Vec<QualifiedName>),
-    #[error("a delete by ctid would also hit other days")]
+    #[error("a delete by ctid could also remove unrelated rows in other partitions")]
     MissingCtidCheck,
-    #[error("row-level security does not hold for some partitions")]
+    #[error("row-level security is not enabled on some partitions")]
     UnprotectedDays(Vec<QualifiedName>),
-    #[error("the replica identity does not suit its publication")]
+    #[error("the replica identity is unsuitable for logical replication")]
     WrongIdentity(Vec<QualifiedName>),
-    #[error("a partition has no unique index on the key")]
+    #[error("a partition has no unique index on the message key")]
     MissingKey {
         key: Key,
         tables: Vec<QualifiedName>,
     },
 
     // An operator has to repair the following defects by hand.
-    #[error("its stored policy cannot be read")]
+    #[error("the stored policy cannot be read")]
     UnreadablePolicy,
-    #[error("a further unique index drops new messages")]
+    #[error("an additional unique index can reject new messages")]
     OtherUniqueIndexes(Vec<TableObject>),
-    #[error("a trigger can drop or change messages")]
+    #[error("a user-defined trigger can discard or change messages")]
     BeforeTriggers(Vec<TableObject>),
-    #[error("a trigger fires for duplicates")]
+    #[error("a user-defined trigger fires for duplicate messages")]
     AfterTriggers(Vec<TableObject>),
     #[error("a rule rewrites inserts or updates")]
     Rules(Vec<TableObject>),
-    #[error("a day has a constraint that the inbox does not have")]
+    #[error("a partition has a constraint that the inbox table does not have")]
     DayConstraints(Vec<TableObject>),
-    #[error("our comment on a day was replaced")]
+    #[error("inboxd's comment on a partition was replaced or removed")]
     UnmarkedDays(Vec<QualifiedName>),
-    #[error("a sequence has reached its maximum")]
+    #[error("a sequence has reached its maximum value")]
     ExhaustedSequences(Vec<QualifiedName>),
-    #[error("a day is unlogged")]
+    #[error("a partition is unlogged")]
     UnloggedDays(Vec<QualifiedName>),
-    #[error("forced row-level security hides messages from the guard")]
+    #[error("forced row-level security hides stored messages from the guard trigger")]
     ForcedRowSecurity,
-    #[error("a default partition keeps expired days from being removed")]
+    #[error("a default partition prevents the removal of expired partitions")]
     DefaultPartition(QualifiedName),
-    #[error("some of its objects have another owner")]
+    #[error("some of inboxd's objects are not owned by the inbox's owner")]
     OtherOwner {
         owner: Identifier,
         relations: Vec<QualifiedName>,
         functions: Vec<QualifiedName>,
     },
-    #[error("a role has lost the access that inserts need")]
+    #[error("a role has lost access that is required for inserts")]
     NoAccess(Vec<(Identifier, MissingAccess)>),
-    #[error("the database accepts no connections")]
+    #[error("the database does not accept connections")]
     ClosedDatabase(Identifier),
-    #[error("a setting of a role or of the database makes inserts fail")]
+    #[error("a role or database setting makes inserts fail")]
     HarmfulSetting(SessionSetting),
 }
 
@@ -116,23 +116,25 @@ impl Defect {
 
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum GuardDefect {
-    #[error("the guard is missing or disabled")]
+    #[error("the guard trigger that detects duplicates is missing or disabled")]
     Triggers,
     #[error("the default of inbox_day is missing or was changed")]
     Default,
     #[error("the function {0} is missing or was changed")]
     Function(QualifiedName),
-    #[error("a name or a key type has changed since the guard was installed")]
+    #[error("a name or a key column's type has changed since the guard trigger was installed")]
     Renamed,
-    #[error("a privilege that the guard needs was revoked")]
+    #[error("a privilege that the guard trigger needs was revoked")]
     Privileges,
-    #[error("the sequence of the guard is missing or was changed")]
+    #[error("the sequence that the guard trigger uses is missing or was changed")]
     Sequence,
-    #[error("the filter of the guard is missing or was changed")]
+    #[error("the duplicate filter (a table of message key hashes) is missing or was changed")]
     Filter,
-    #[error("a past day was attached by hand, or its guard was disabled for a while")]
+    #[error(
+        "an older partition was attached manually, or its guard trigger was disabled for a time"
+    )]
     UnknownRows,
-    #[error("rows have bypassed the guard, as in a restore or another bulk load")]
+    #[error("rows have bypassed the guard trigger, for example in a restore or bulk load")]
     Bypassed,
 }
 

@@ -112,13 +112,14 @@ impl Filter {
     }
 }
 
-/// How far the build of the duplicate filter has come. Duplicates are detected throughout, but
-/// inserts are slower until the filter covers all closed partitions.
+/// The progress of building the duplicate filter, a table of message key hashes that speeds up the
+/// check for duplicates. Duplicates are still detected during the build, but inserts are slower
+/// until the filter covers all closed partitions.
 #[derive(Debug, Clone, Copy, Default, Serialize, ToSchema)]
 pub(crate) struct FilterProgress {
-    /// The number of closed partitions whose keys are in the filter.
+    /// The number of closed partitions whose message keys are in the duplicate filter.
     pub(crate) covered_partitions: u32,
-    /// The number of partitions that accept no more rows.
+    /// The number of closed partitions, which are those that no longer accept new rows.
     pub(crate) closed_partitions: u32,
 }
 

@@ -221,9 +221,12 @@ impl Inbox {
 
         let day = self.lost(now).next()?;
         let cause = match day.stage {
-            Stage::Detached(_) | Stage::Detaching(_) => format!("{} was detached", day.name),
+            Stage::Detached(_) | Stage::Detaching(_) => {
+                format!("the partition {} was detached", day.name)
+            }
             Stage::Attached | Stage::Gone => format!(
-                "{} was dropped or truncated. Unless it is restored, its messages count as new",
+                "the partition {} was dropped or truncated. Unless it is restored, its messages \
+                 are no longer recognised as duplicates",
                 day.name
             ),
         };
@@ -457,11 +460,13 @@ mod tests {
             unchanged() => "";
             facts.day(20).is_unlogged = true => "";
             facts.function("day").all_may_execute = false => "";
-            facts.trigger("inboxd_guard").is_enabled = false => "the guard is missing or disabled";
+            facts.trigger("inboxd_guard").is_enabled = false
+                => "the guard trigger that detects duplicates is missing or disabled";
             facts.table.rules.push(id("skip")) => "a rule rewrites inserts or updates";
-            facts.detach(20) => "20 was detached";
+            facts.detach(20) => "the partition 20 was detached";
             facts.drop_day(20)
-                => "20 was dropped or truncated. Unless it is restored, its messages count as new";
+                => "the partition 20 was dropped or truncated. Unless it is restored, its \
+                    messages are no longer recognised as duplicates";
         }
     }
 

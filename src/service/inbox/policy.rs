@@ -46,10 +46,12 @@ pub(crate) struct Policy {
 #[strum(serialize_all = "snake_case")]
 #[value(rename_all = "snake_case")]
 pub(crate) enum PartitionBy {
-    /// The day of the insert. It works with any key, and the guard makes it exact.
+    /// The day of the insert. This works with any message key. A trigger keeps the key unique
+    /// across all partitions.
     #[default]
     InboxDay,
-    /// The time within a UUIDv7. The table has a real primary key and needs no guard.
+    /// The timestamp in a UUIDv7 message id. The table has a real primary key, and needs no trigger
+    /// to detect duplicates.
     MessageId,
 }
 
@@ -57,9 +59,9 @@ pub(crate) enum PartitionBy {
 #[serde(rename_all = "snake_case")]
 #[strum(serialize_all = "snake_case")]
 pub(crate) enum OnExpiry {
-    /// Drop the day.
+    /// Drop the partition.
     Drop,
-    /// Detach the day, and leave it to you as an ordinary table.
+    /// Detach the partition, and keep it as an ordinary table.
     Keep,
 }
 
@@ -139,18 +141,25 @@ impl Policy {
         if let Some(retention) = self.retention
             && !(DAY..=MAX_RETENTION_DAYS * DAY).contains(&retention)
         {
-            invalid.push(InvalidSetting::new("retention", "use 1d to 3660d"));
+            invalid.push(InvalidSetting::new(
+                "retention",
+                "must be a duration from 1d to 3660d",
+            ));
         }
         if !(1..=MAX_DAYS_AHEAD).contains(&self.ahead) {
-            invalid.push(InvalidSetting::new("ahead", "use 1 to 366 days"));
+            invalid.push(InvalidSetting::new("ahead", "must be from 1 to 366 days"));
         }
         if self.removal_delay > MAX_REMOVAL_DELAY_DAYS * DAY {
-            invalid.push(InvalidSetting::new("removal_delay", "use 0s to 366d"));
+            invalid.push(InvalidSetting::new(
+                "removal_delay",
+                "must be a duration from 0s to 366d",
+            ));
         }
         if !is_valid_partition_schema(&self.partition_schema.0) {
             invalid.push(InvalidSetting::new(
                 "partition_schema",
-                "use the name of a schema for the partitions alone",
+                "must be a schema name of 1 to 63 bytes that is not \"inboxd\", does not begin \
+                 with \"pg_\", and does not contain \"=\" or \"/\"",
             ));
         }
         invalid

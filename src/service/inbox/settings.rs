@@ -10,44 +10,46 @@ use crate::service::duration;
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Deserialize, clap::Args)]
 #[serde(default, deny_unknown_fields)]
-#[command(next_help_heading = "Policy (stored in the database; what is left out stays as it is)")]
+#[command(next_help_heading = "Policy (stored in the database; omitted settings are unchanged)")]
 pub(crate) struct Settings {
     /// The inbox. Without it, the settings apply to all inboxes.
     #[arg(skip)]
     pub(crate) table: Option<QualifiedName>,
 
-    /// How long a message is remembered, at least. A new inbox has 7d.
+    /// The retention period: the minimum time for which a message is remembered. The default for a
+    /// new inbox is 7d.
     #[arg(long, value_name = "DURATION", value_parser = duration::parse)]
     #[serde(with = "duration")]
     pub(crate) retention: Option<Duration>,
 
-    /// The number of days that are created in advance. A new inbox has 7.
+    /// The number of daily partitions to create in advance. The default for a new inbox is 7.
     #[arg(long, value_name = "DAYS")]
     pub(crate) ahead: Option<u16>,
 
-    /// How long an expired day stays, in case the retention was a mistake. A new inbox has 24h.
+    /// How long an expired partition is kept before it is removed, in case the retention period was
+    /// set too short. The default for a new inbox is 24h.
     #[arg(long, value_name = "DURATION", value_parser = duration::parse)]
     #[serde(with = "duration")]
     pub(crate) removal_delay: Option<Duration>,
 
-    /// What becomes of an expired day. A new inbox drops it.
+    /// What to do with an expired partition. The default for a new inbox is drop.
     #[arg(long, value_name = "ACTION")]
     pub(crate) on_expiry: Option<OnExpiry>,
 
-    /// The roles that may insert, separated by commas.
+    /// The database roles that may insert into the inbox, separated by commas.
     #[arg(long, value_name = "ROLES", value_delimiter = ',')]
     pub(crate) consumer_roles: Option<Vec<String>>,
 
-    /// For a new inbox: the column by which it is partitioned.
+    /// The column by which the table is partitioned. Applies only to a new inbox.
     #[arg(long, value_name = "COLUMN")]
     pub(crate) partition_by: Option<PartitionBy>,
 
-    /// For a new inbox: the schema of its partitions, instead of one that inboxd chooses.
+    /// The schema for the partitions. By default, inboxd chooses one. Applies only to a new inbox.
     #[arg(long, value_name = "SCHEMA")]
     pub(crate) partition_schema: Option<String>,
 
-    /// Keep an expired day while one of its rows matches, such as "done_at is null". An empty
-    /// condition removes the stored one.
+    /// Keep an expired partition as long as any of its rows matches this SQL condition, such as
+    /// "done_at is null". An empty value removes the stored condition.
     #[arg(long, value_name = "CONDITION")]
     pub(crate) keep_while: Option<String>,
 }
@@ -92,7 +94,7 @@ impl Settings {
         if roles.any(|role| role.contains(['\0', '=', '/'])) {
             errors.push(InvalidSetting::new(
                 "consumer_roles",
-                "expected the names of roles",
+                "must be a list of role names that do not contain \"=\" or \"/\"",
             ));
         }
         errors

@@ -27,14 +27,15 @@ pub(crate) struct Wraparound {
     pub(crate) measured_seconds: i64,
 }
 
-/// A change of the server that would save work. It does not affect the verdict.
+/// A recommended change to a PostgreSQL setting that would reduce vacuum work. It does not affect
+/// the health status.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, ToSchema)]
 pub(crate) struct Advice {
     #[schema(value_type = Vec<String>)]
     inboxes: Vec<QualifiedName>,
-    /// The name of the server's setting.
+    /// The name of the PostgreSQL setting.
     setting: &'static str,
-    /// The value to set. `None` if no safe value is high enough.
+    /// The recommended value, or null if no safe value is high enough.
     value: Option<i64>,
     /// The cause and the remedy, with commands in backticks.
     pub(crate) text: String,
@@ -87,18 +88,19 @@ impl Wraparound {
 
         let remedy = match value {
             Some(value) => format!(
-                "To avoid that, run `alter system set {SETTING} = {value}` and restart the server."
+                "To avoid this, run `alter system set {SETTING} = {value}` and restart the server."
             ),
             None => format!(
-                "No safe value avoids that, because they reach an age of {}. A shorter retention \
-                 would lower that age.",
+                "No safe value of that setting is high enough to avoid this, because the \
+                 partitions reach an age of {} transactions. A shorter retention period would \
+                 lower that age.",
                 round_number(age)
             ),
         };
         let text = format!(
-            "The server's transactions of the last {} add up to about {} a day. If that rate \
-             lasts, the days of {} reach {SETTING} ({}) before their removal, and are vacuumed \
-             against wraparound. {remedy}",
+            "Over the last {}, the server has used transaction IDs at a rate of about {} per day. \
+             At that rate, the partitions of {} will reach {SETTING} ({}) before they are \
+             removed, and PostgreSQL will vacuum them to prevent wraparound. {remedy}",
             format::rounded(TimeDelta::seconds(self.measured_seconds)),
             round_number(self.transactions_per_day),
             format::list(&inboxes),

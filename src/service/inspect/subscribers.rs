@@ -5,19 +5,27 @@ use crate::service::inbox::{Identifier, Inbox, Parent, Publication};
 /// Why the subscriber of a publication would stop, or miss messages.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum SubscriberRisk {
-    #[error("The publication gets a new table each day, which stops a subscriber that lacks it")]
+    #[error(
+        "With daily partitions, the publication gains a new table each day. Replication stops on \
+         a subscriber that does not have that table"
+    )]
     NewTables,
-    #[error("The publication lists single days, not the inbox, so a subscriber misses other days")]
+    #[error(
+        "The publication lists individual partitions instead of the inbox table, so a subscriber \
+         does not receive the rows of the other partitions"
+    )]
     SingleDays,
     #[error(
-        "The publication leaves out deletes. When a duplicate's row moves to another day, it \
-         arrives as a second insert, which stops a subscriber that has a primary key"
+        "The publication does not publish deletes. When a duplicate arrives, inboxd can move the \
+         stored row to another partition, and a subscriber then receives that row as a second \
+         insert. This stops replication if the subscriber's table has a primary key"
     )]
     NoDeletes,
     #[error(
-        "The move of a duplicate needs replica identity full, which PostgreSQL refuses with a \
-         column list, and since version 18 with a generated column. Duplicates and updates can \
-         fail, or stop a subscriber"
+        "When a duplicate arrives, inboxd can move the stored row to another partition, which \
+         requires replica identity full. PostgreSQL does not support that replica identity with a \
+         publication's column list or, since version 18, with a generated column. \
+         Updates and inserts of duplicates can fail, or can stop replication on a subscriber"
     )]
     NoFullIdentity,
 }

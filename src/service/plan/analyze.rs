@@ -24,7 +24,8 @@ pub(super) fn analyze(inbox: &Inbox, now: DateTime<Utc>) -> Option<Step> {
     }
 
     let action = Action::Analyze(Target::from(today));
-    let reason = "the planner takes it for almost empty, and would scan it sequentially";
+    let reason = "the partition's statistics say that it is almost empty, so PostgreSQL would scan \
+        it sequentially";
     Some(Step::new(inbox, Phase::Analyze, action, reason))
 }
 

@@ -11,7 +11,7 @@ pub(super) fn count_doubled(inbox: &Inbox, now: DateTime<Utc>) -> Option<Step> {
         return None;
     }
 
-    let reason = "duplicates may have been accepted during an exposure";
+    let reason = "duplicates may have been accepted as new messages during a deduplication gap";
     Some(Step::new(inbox, Phase::Count, Action::CountDoubled, reason))
 }
 

@@ -30,9 +30,9 @@ pub(super) fn create(inbox: &Inbox, conditions: Conditions) -> Vec<Step> {
         let range = free_range(from, &taken);
         let partition = free_name(inbox, from);
         let reason = if from <= conditions.now {
-            "inserts need it now"
+            "inserts need this partition now"
         } else {
-            "inserts need it soon"
+            "inserts will need this partition soon"
         };
         let action = Action::Create(Target { partition, range });
         steps.push(Step::new(inbox, Phase::Provide, action, reason));
@@ -175,8 +175,8 @@ mod tests {
             given facts = Facts::guarded();
             check created(&facts)[0].reason;
 
-            facts.drop_day(22) => "inserts need it now";
-            facts.drop_day(23) => "inserts need it soon";
+            facts.drop_day(22) => "inserts need this partition now";
+            facts.drop_day(23) => "inserts will need this partition soon";
         }
     }
 }

@@ -20,7 +20,7 @@ pub(super) fn remove(inbox: &Inbox, conditions: Conditions) -> Vec<Step> {
         if matches!(partition.stage, Stage::Detaching(_))
             && reason_to_attach(partition, inbox, conditions).is_none()
         {
-            let reason = "its detach was interrupted";
+            let reason = "an earlier attempt to detach this partition was interrupted";
             steps.push(step(Action::Finalize(partition.into()), reason));
         }
     }
@@ -42,9 +42,9 @@ pub(super) fn remove(inbox: &Inbox, conditions: Conditions) -> Vec<Step> {
 fn reason_to_remove(inbox: &Inbox) -> String {
     // Without a retention nothing is removed, so the default is never shown.
     let retention = format::duration(inbox.removal_rules().retention.unwrap_or_default());
-    let mut reason = format!("expired; messages are remembered for {retention}");
+    let mut reason = format!("the partition has expired (the retention period is {retention})");
     if inbox.policy().keep_while.is_some() {
-        reason.push_str(", or longer if a row matches keep_while");
+        reason.push_str(", and is removed unless a row matches keep_while");
     }
     reason
 }
@@ -145,15 +145,15 @@ pub(super) fn reason_to_attach(
     if conditions.is_paused {
         return partition
             .is_removing()
-            .then_some("maintenance was paused during its removal");
+            .then_some("maintenance was paused while this partition was being removed");
     }
 
     if partition.is_held() {
-        Some("it is on hold")
+        Some("the partition has a retention hold")
     } else if inbox.policy().retains(partition, conditions.now) {
-        Some("it was detached but is still needed")
+        Some("the partition was detached, but has not expired")
     } else if partition.is_removing() && !is_removal_due(partition, inbox, conditions.now) {
-        Some("its removal is no longer due")
+        Some("the partition is no longer due for removal")
     } else {
         None
     }
@@ -251,10 +251,10 @@ mod tests {
             given inbox = Facts::guarded().inbox();
             check reason_to_remove(&inbox);
 
-            unchanged() => "expired; messages are remembered for 3 days";
+            unchanged() => "the partition has expired (the retention period is 3 days)";
             inbox.stored.policy.keep_while = Some("open".into())
-                => "expired; messages are remembered for 3 days, or longer if a row matches \
-                    keep_while";
+                => "the partition has expired (the retention period is 3 days), and is removed \
+                    unless a row matches keep_while";
         }
     }
 

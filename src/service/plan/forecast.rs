@@ -151,10 +151,10 @@ mod tests {
     fn a_forecast_has_each_step_at_the_hour_at_which_it_is_due() {
         assert_eq!(
             predict(&Facts::guarded(), 2),
-            "23 00h: create 25, 23 00h: open the next days, 23 01h: build the filter, \
-             23 12h: detach 18, 23 12h: drop 18, \
-             24 00h: create 26, 24 00h: open the next days, 24 00h: detach 19, 24 00h: drop 19, \
-             24 01h: build the filter"
+            "23 00h: create 25, 23 00h: open the upcoming partitions, \
+             23 01h: build the duplicate filter, 23 12h: detach 18, 23 12h: drop 18, \
+             24 00h: create 26, 24 00h: open the upcoming partitions, \
+             24 00h: detach 19, 24 00h: drop 19, 24 01h: build the duplicate filter"
         );
     }
 
@@ -168,7 +168,7 @@ mod tests {
             unchanged() => "…";
             facts.detach(20) => "22 12h: attach 20, …";
             facts.day(20).grants.clear() => "22 12h: set privileges, …";
-            facts.day(20).triggers.clear() => "22 12h: repair the change trigger, …";
+            facts.day(20).triggers.clear() => "22 12h: repair the inboxd_change triggers, …";
             facts.table.policy_comment = None => "22 12h: store the policy, …";
             facts.change_policy(|stored| stored.policy.partition_schema = id("other")) => "…";
         }

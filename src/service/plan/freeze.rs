@@ -47,7 +47,7 @@ fn freeze_once_today(inbox: &Inbox, day: Day, today: Day) -> Option<Step> {
 
     let partition = table.name.clone();
     let action = Action::Freeze(Target { partition, range });
-    let reason = "the server would vacuum it against wraparound later, at a higher cost";
+    let reason = "an anti-wraparound vacuum of this partition would cost more later";
     Some(Step::new(inbox, Phase::Freeze, action, reason))
 }
 
@@ -80,7 +80,8 @@ mod tests {
             facts.day(21).vacuumed_at = Some(at(21, 23)) => "freeze 21, freeze 23";
             facts.day(23).comment = None => "freeze 21";
             facts.change_guard(|state| state.filter = None)
-                => "build the filter, remove the old filter days.inbox_filter_1, freeze 23";
+                => "build the duplicate filter, remove the old duplicate filter \
+                    days.inbox_filter_1, freeze 23";
         }
         cases! {
             given facts = Facts::by_message_id().with(|facts| use_per_day(facts, 50));

@@ -41,7 +41,7 @@ pub(super) fn open(inbox: &Inbox, earlier: &[Step], now: DateTime<Utc>) -> Optio
     }
 
     let last_day = format::date(days.last_day.start());
-    let reason = format!("inserts can use the partitions until {last_day}");
+    let reason = format!("inserts can use the partitions up to and including {last_day}");
     Some(Step::new(inbox, Phase::Open, Action::Open(days), reason))
 }
 
@@ -60,7 +60,8 @@ pub(super) fn reset(inbox: &Inbox, now: DateTime<Utc>) -> Option<Step> {
     // A clock that has gone back by one day does no harm. Reopen days only after a larger jump.
     let has_today = inbox.attached().any(|day| day.range == today.into());
     if guard.open.first_open > tomorrow && has_today {
-        let reason = "the clock has stepped back into closed days";
+        let reason = "the database's clock has gone back to a day whose partition no longer \
+            accepts new rows";
         return Some(step(Some(today), reason));
     }
 
@@ -78,20 +79,21 @@ fn reason_to_distrust_filter(
 ) -> Option<&'static str> {
     let guard = inbox.guard.as_ref()?;
     if latest_day == Some(BYPASSED.into()) {
-        return Some("rows have bypassed the guard");
+        return Some("rows have bypassed the guard trigger's check for duplicates");
     }
 
     let filter = guard.filter.as_ref()?;
     if filter.is_restored(&inbox.parent.partitions) {
-        return Some("the inbox was restored");
+        return Some("the inbox was restored, so its duplicate filter must be rebuilt");
     }
 
     // A future day that the filter has recorded has had its reset, and must not cause another.
     let latest_expected = tomorrow.max(guard.open.first_open).number();
     let has_new_future_day =
         latest_day.is_some_and(|day| day > latest_expected.max(filter.latest_day));
-    has_new_future_day
-        .then_some("a row was inserted into a future day, which slows down other inserts")
+    has_new_future_day.then_some(
+        "a row was inserted into the partition of a future day, which slows down other inserts",
+    )
 }
 
 /// Plans to close the past days and to build their filter, unless the filter already has them.
@@ -102,7 +104,7 @@ pub(super) fn close(inbox: &Inbox, now: DateTime<Utc>) -> Option<Step> {
         return None;
     }
 
-    let reason = "with the filter, inserts of new messages need not search past days";
+    let reason = "the filter lets inserts of new messages skip the search of past partitions";
     let action = Action::Close { until };
     Some(Step::new(inbox, Phase::Close, action, reason))
 }
@@ -117,7 +119,7 @@ pub(super) fn remove_old_filters(inbox: &Inbox) -> Vec<Step> {
         .old_filters(guard)
         .map(|filter| {
             let table = filter.name.clone();
-            let reason = "the guard no longer uses it";
+            let reason = "the guard trigger no longer uses this table";
             Step::new(
                 inbox,
                 Phase::RemoveFilter,
@@ -165,7 +167,7 @@ mod tests {
     #[test]
     fn an_open_day_that_is_created_again_is_opened_again() {
         let facts = Facts::guarded().with(|facts| facts.drop_day(23));
-        assert_eq!(facts.plan(), "create 23, open the next days");
+        assert_eq!(facts.plan(), "create 23, open the upcoming partitions");
     }
 
     #[test]

@@ -46,11 +46,11 @@ pub(super) fn properties(inbox: &Inbox) -> Vec<Step> {
     let mut steps = Vec::new();
     for adjustment in inspect::adjustments(&inbox.parent) {
         let reason = if adjustment.row_security.is_some() {
-            "it needs the same row-level security as the inbox"
+            "the partition needs the same row-level security setting as the inbox"
         } else if adjustment.table == *inbox.name() {
-            "its subscribers need replica identity full"
+            "the inbox is published, and its subscribers need replica identity full"
         } else {
-            "it needs the same replica identity as the inbox"
+            "the partition needs the same replica identity as the inbox"
         };
         let action = Action::Adjust {
             table: adjustment.table,
@@ -68,7 +68,8 @@ pub(super) fn privileges(inbox: &Inbox) -> Option<Step> {
         return None;
     }
 
-    let reason = "copy the inbox's read privileges to its partitions, and revoke all others";
+    let reason = "copy the inbox's read privileges to its partitions, and revoke all other \
+        privileges on them";
     Some(Step::new(
         inbox,
         Phase::Configure,
@@ -87,10 +88,10 @@ mod tests {
             given facts = Facts::guarded();
             check facts.plan();
 
-            facts.function("guard").checksum.clear() => "repair the guard";
-            facts.day(20).triggers.clear() => "repair the change trigger";
-            facts.function("check_ctid").checksum.clear() => "repair the ctid check";
-            facts.day(20).unique_indexes.clear() => "restore the key of 20";
+            facts.function("guard").checksum.clear() => "repair the guard trigger";
+            facts.day(20).triggers.clear() => "repair the inboxd_change triggers";
+            facts.function("check_ctid").checksum.clear() => "repair the ctid check triggers";
+            facts.day(20).unique_indexes.clear() => "restore the unique index of 20";
             { facts.day(20).unique_indexes.clear(); facts.day(20).comment = None } => "";
             facts.day(20).grants.clear() => "set privileges";
             facts.function("guard").others_may_execute = true => "set privileges";
@@ -106,10 +107,11 @@ mod tests {
             check facts.steps()[0].reason;
 
             facts.descendant(20).has_policies = true
-                => "it needs the same row-level security as the inbox";
+                => "the partition needs the same row-level security setting as the inbox";
             facts.descendant(20).replica_identity = ReplicaIdentity::Full
-                => "it needs the same replica identity as the inbox";
-            facts.publish() => "its subscribers need replica identity full";
+                => "the partition needs the same replica identity as the inbox";
+            facts.publish()
+                => "the inbox is published, and its subscribers need replica identity full";
         }
     }
 }

@@ -112,10 +112,12 @@ pub(crate) fn store_policy(inbox: &Inbox) -> Option<Step> {
         Some(old) if old.policy != inbox.stored.policy => {
             inbox.policy().differences_from(&old.policy)?
         }
-        Some(old) if old.key != inbox.stored.key => "a column of its key was renamed".into(),
+        Some(old) if old.key != inbox.stored.key => {
+            "a column of the message key was renamed".into()
+        }
         Some(old) if old.logins != inbox.stored.logins => "a login role has changed".into(),
         Some(old) if old.removed_until != inbox.stored.removed_until => {
-            "record the removed days, so that they are not created again".into()
+            "record which partitions were removed, so that they are not created again".into()
         }
         Some(_) => "the stored policy was edited by hand".into(),
         None => "the table had no stored policy".into(),
@@ -171,7 +173,7 @@ mod tests {
             facts.table.policy_comment = None => "the table had no stored policy";
             facts.table.name = name("renamed") => "the inbox was renamed from public.inbox";
             facts.change_policy(|stored| stored.key = vec![id("old")])
-                => "a column of its key was renamed";
+                => "a column of the message key was renamed";
             facts.role("billing").name = id("invoices") => "a login role has changed";
             facts.table.policy_comment = Some(reformatted)
                 => "the stored policy was edited by hand";
@@ -180,7 +182,7 @@ mod tests {
         let mut inbox = Facts::by_message_id().inbox();
         inbox.stored.removed_until = Bound::At(at(18, 0));
         let step = super::store_policy(&inbox).unwrap();
-        assert!(step.reason.starts_with("record the removed days"));
+        assert!(step.reason.starts_with("record which partitions"));
     }
 
     #[test]
@@ -192,7 +194,7 @@ mod tests {
         facts.change_policy(|stored| stored.version += 1);
         assert_eq!(
             facts.plan(),
-            "create 25, create 26, create 27, create 28, create 29, open the next days"
+            "create 25, create 26, create 27, create 28, create 29, open the upcoming partitions"
         );
     }
 
@@ -227,12 +229,14 @@ mod tests {
             facts.role("billing").name = id("invoices") => "";
             facts.table.policy_comment = None => "store the policy";
             { facts.detach(18); facts.row(18).is_removing = true } => "attach 18";
-            facts.change_guard(|state| state.is_filter_requested = true) => "build the filter";
+            facts.change_guard(|state| state.is_filter_requested = true)
+                => "build the duplicate filter";
             {
                 facts.change_guard(|state| state.is_filter_requested = true);
                 facts.objects().latest_day = Some(BYPASSED.into());
                 facts.change_guard(|state| state.filter = None);
-            } => "reset the guard, build the filter, remove the old filter days.inbox_filter_1";
+            } => "reset the guard trigger, build the duplicate filter, remove the old duplicate \
+                filter days.inbox_filter_1";
             {
                 facts.change_guard(|state| state.is_filter_requested = true);
                 facts.filter_table().triggers.clear();
@@ -256,9 +260,9 @@ mod tests {
             given facts = next_day.clone();
             check facts.plan();
 
-            unchanged() => "create 25, restore the key of 22, open the next days, detach 19, \
-                drop 19, build the filter";
-            facts.change_guard(|state| state.is_pinned = true) => "restore the key of 22";
+            unchanged() => "create 25, restore the unique index of 22, open the upcoming \
+                partitions, detach 19, drop 19, build the duplicate filter";
+            facts.change_guard(|state| state.is_pinned = true) => "restore the unique index of 22";
         }
     }
 }

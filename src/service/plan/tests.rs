@@ -122,7 +122,7 @@ fn only_a_day_of_ours_without_any_reason_to_stay_is_removed() {
     assert_eq!(planned_actions(|_, _| {}), "detach, drop");
     assert_eq!(
         planned_actions(|inbox, _| inbox.stored.policy.on_expiry = OnExpiry::Keep),
-        "detach, keep"
+        "detach, keep the detached table"
     );
     assert_eq!(
         planned_actions(|_, conditions| conditions.clocks_agree = false),
@@ -177,8 +177,8 @@ fn guarded() -> Inbox {
     inbox
 }
 
-const OPEN: &str = "open the next days of public.inbox";
-const FILTER: &str = "build the filter of public.inbox";
+const OPEN: &str = "open the upcoming partitions of public.inbox";
+const FILTER: &str = "build the duplicate filter of public.inbox";
 
 #[test]
 fn a_day_is_opened_after_it_is_created_and_closed_a_minute_after_midnight() {
@@ -196,7 +196,10 @@ fn a_damaged_guard_is_repaired_and_not_changed_in_any_other_way() {
     inbox.defects.push(Defect::Guard(GuardDefect::Filter));
     assert_eq!(
         run(&mut inbox, at("2026-12-23T12:00:00Z")),
-        ["create 2026_12_25", "repair the guard of public.inbox"]
+        [
+            "create 2026_12_25",
+            "repair the guard trigger of public.inbox"
+        ]
     );
 }
 

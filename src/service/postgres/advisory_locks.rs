@@ -42,7 +42,7 @@ pub(crate) async fn acquire_run_lock_unless(
     session: &mut Session,
     stop: &CancellationToken,
 ) -> Result<bool> {
-    acquire(session, RUN_LOCK, "run", stop).await
+    acquire(session, RUN_LOCK, "maintenance run", stop).await
 }
 
 /// Takes the run lock if no other session has it, and returns whether it did.
@@ -69,7 +69,7 @@ pub(crate) async fn release_run_lock(session: &mut Session) -> Result<()> {
 /// Waits for the adoption lock. Fails if another session still has it after [`MAX_WAIT`].
 pub(crate) async fn acquire_adoption_lock(session: &mut Session) -> Result<()> {
     let never_cancelled = CancellationToken::new();
-    acquire(session, ADOPTION_LOCK, "adoption", &never_cancelled).await?;
+    acquire(session, ADOPTION_LOCK, "adoption or undo", &never_cancelled).await?;
     Ok(())
 }
 
@@ -132,8 +132,8 @@ async fn acquire(
         }
         if Instant::now() > deadline {
             return Err(Error::refused(
-                format!("another {holder} has not ended for ten minutes"),
-                "Look for the session with application_name = 'inboxd' in pg_stat_activity",
+                format!("gave up after waiting 10 minutes for another {holder} to finish"),
+                "To find its session, look for application_name = 'inboxd' in pg_stat_activity",
             ));
         }
         sleep(POLL_INTERVAL).await;

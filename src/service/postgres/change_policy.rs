@@ -39,7 +39,7 @@ pub(crate) async fn change(
     let description = match changed.policy().differences_from(inbox.policy()) {
         Some(differences) => differences,
         None if keep_while::needs_compiling(session, inbox, settings).await? => {
-            "the function of keep_while is created again".into()
+            "the function that evaluates keep_while is recreated".into()
         }
         None => return Ok(None),
     };
@@ -74,7 +74,8 @@ pub(crate) fn preview(inbox: &Inbox, settings: &Settings, now: DateTime<Utc>) ->
 pub(crate) fn check_fixed_settings(inbox: &Inbox, settings: &Settings) -> Result<()> {
     let name = inbox.name();
     let schema = inbox.object_names().prefix.schema;
-    let hint = "It is only for a new inbox. Remove the setting, or correct it";
+    let hint = "This setting applies only to a new inbox. Remove the setting, or give it the value \
+        that the inbox already has";
 
     if let Some(wanted) = settings.partition_by
         && wanted != inbox.partition_by
@@ -88,7 +89,9 @@ pub(crate) fn check_fixed_settings(inbox: &Inbox, settings: &Settings) -> Result
     if let Some(wanted) = &settings.partition_schema
         && *wanted != schema
     {
-        let message = format!("partition_schema cannot change: the days of {name} are in {schema}");
+        let message = format!(
+            "partition_schema cannot change: the partitions of {name} are in the schema {schema}"
+        );
         return Err(Error::refused(message, hint));
     }
     Ok(())
@@ -97,6 +100,6 @@ pub(crate) fn check_fixed_settings(inbox: &Inbox, settings: &Settings) -> Result
 /// The error for a command that would overwrite a policy which it cannot read.
 pub(crate) fn unreadable_policy_error(inbox: &QualifiedName) -> Error {
     Error::invalid(format!(
-        "the stored policy of {inbox} cannot be read: `inboxd status` has the remedy"
+        "the stored policy of {inbox} cannot be read. Run `inboxd status` to see how to fix this"
     ))
 }

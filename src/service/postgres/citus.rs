@@ -80,10 +80,10 @@ pub(crate) async fn check_new_table(session: &mut Session, table: &QualifiedName
     match session.fetch_value(&Role::Login, query).await {
         Ok(true) => Err(Error::refused(
             format!(
-                "Citus distributes the schema {}, where inboxd cannot create days",
+                "Citus distributes the schema {}, so inboxd cannot create partitions in it",
                 table.schema
             ),
-            "Create the inbox in another schema, and distribute it by a column: see \
+            "Create the inbox in another schema, and distribute the inbox by a column. See \
              docs/scaling.md",
         )),
         // The query fails in a database without the extension, and before Citus 12. Neither can

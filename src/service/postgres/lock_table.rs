@@ -16,7 +16,7 @@ pub(crate) struct LockShortage {
 }
 
 impl LockShortage {
-    pub(crate) const SUMMARY: &str = "the retention is too long for the lock table";
+    pub(crate) const SUMMARY: &str = "the retention period is too long for PostgreSQL's lock table";
 
     /// `None` if the lock table is large enough, or if the retention is unknown.
     pub(crate) fn find(
@@ -39,8 +39,9 @@ impl LockShortage {
 
     pub(crate) fn effect(&self) -> String {
         format!(
-            "A duplicate of an old day takes up to {} locks. With more than {} of them at once, \
-             statements can fail with 53200",
+            "Inserting a duplicate of an old message takes up to {} locks. If more than {} such \
+             inserts run at the same time, statements can fail with SQLSTATE 53200 (out of shared \
+             memory)",
             self.locks_per_duplicate, self.duplicates
         )
     }

@@ -23,7 +23,8 @@ pub(crate) struct Message {
     pub(crate) inbox: QualifiedName,
     #[schema(value_type = String)]
     pub(crate) partition: QualifiedName,
-    /// The row's columns, except JSON, XML, binary and long values.
+    /// The columns of the message's row. JSON, XML and binary columns, and long values, are
+    /// left out.
     #[schema(value_type = Object)]
     pub(crate) row: Map<String, Value>,
 }

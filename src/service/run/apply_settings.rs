@@ -48,7 +48,7 @@ async fn apply_to_inbox(
 ) -> Result<Option<StepRecord>> {
     let settings = context.scope.settings_for(inbox.name());
     if let Err(error) = change_policy::check_fixed_settings(inbox, &settings) {
-        tracing::warn!("a setting is ignored: {error}");
+        tracing::warn!("a configured setting is ignored: {error}");
     }
 
     match change_policy::change(session, inbox, &settings, &context.audit).await {
@@ -58,7 +58,7 @@ async fn apply_to_inbox(
         }
         Err(error) if error.kind == ErrorKind::Unreachable => Err(error),
         Err(error) => {
-            let reason = "the configured settings differ from it";
+            let reason = "the configured settings differ from the stored policy";
             let outcome = StepOutcome::Failed(error);
             Ok(Some(policy_step_record(inbox, reason, outcome)))
         }

@@ -88,8 +88,10 @@ impl Journal {
         };
         let recorded = recorded.await;
         recorded.map_err(|error| match record::summarize(&self.done) {
-            Some(done) => error.context(format!("the run has {done}, but cannot be recorded")),
-            None => error.context("the run cannot be recorded"),
+            Some(done) => error.context(format!(
+                "the maintenance run has {done}, but its result cannot be recorded"
+            )),
+            None => error.context("the result of the maintenance run cannot be recorded"),
         })
     }
 

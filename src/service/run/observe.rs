@@ -185,10 +185,12 @@ impl Observation {
         }
         let message = match (self.unusable_tables.first(), &scope.only) {
             (Some(UnusableTable { name, defect }), _) => format!("{name}: {defect}"),
-            (None, Some(name)) => format!("{name} is not an inbox; `inboxd status` lists them"),
-            (None, None) => {
-                "this database has no inbox; run `inboxd init` or `inboxd adopt`".into()
+            (None, Some(name)) => {
+                format!("{name} is not an inbox. Run `inboxd status` to list the inboxes")
             }
+            (None, None) => "this database has no inbox. Run `inboxd init` to create one, or \
+                `inboxd adopt` to convert an existing table"
+                .into(),
         };
         Err(Error::not_found(message))
     }
@@ -203,7 +205,7 @@ impl Observation {
                 .map(|inbox| inbox.name().to_string())
                 .collect();
             return Err(Error::invalid(format!(
-                "there are several inboxes: add --inbox with one of {}",
+                "this database has several inboxes. Choose one of them with --inbox: {}",
                 names.join(", ")
             )));
         }

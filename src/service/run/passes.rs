@@ -148,7 +148,7 @@ impl Run {
         };
 
         self.record_failure(&error).await.map_err(|record_error| {
-            tracing::debug!(error = %record_error, "could not record the failed run");
+            tracing::debug!(error = %record_error, "could not record the failed maintenance run");
             error
         })
     }
@@ -336,7 +336,8 @@ impl Run {
             Decision::Wait | Decision::Postpone => false,
             Decision::Force => {
                 tracing::warn!(
-                    "{removal}: a standby is busy, but this cannot be postponed further"
+                    "{removal}: this step cannot be postponed any longer, and proceeds although a \
+                     standby is busy. It may cancel a query or a dump on that standby"
                 );
                 true
             }

@@ -34,14 +34,19 @@ pub(crate) fn step_event(step: &Step, history: History) -> Option<Event> {
     Some(Event::new(kind, Some(&step.inbox), text))
 }
 
-/// The history event that sums up a run, as in `Run 7: created …`. `None` if it did nothing.
+/// The history event that sums up a run, as in `Maintenance run 7: created …`. `None` if it did
+/// nothing.
 pub(super) fn run_event(id: i64, done: &[DoneStep]) -> Option<Event> {
     let first_step = &done.first()?.step;
     let summary = summarize(done).unwrap_or_else(|| first_step.to_string());
     let inboxes: BTreeSet<_> = done.iter().map(|done| done.step.inbox.clone()).collect();
 
     // A run can concern several inboxes, so they are set below and not passed to `new`.
-    let mut event = Event::new(EventKind::Run, None, format!("Run {id}: {summary}"));
+    let mut event = Event::new(
+        EventKind::Run,
+        None,
+        format!("Maintenance run {id}: {summary}"),
+    );
     event.inboxes = inboxes.into_iter().collect();
     Some(event)
 }

@@ -10,51 +10,68 @@ use crate::service::health::{InboxView, PartitionState, Snapshot, Status};
 
 /// The name and the description of each metric.
 const DESCRIPTIONS: &[(&str, &str)] = &[
-    ("inboxd_build_info", "1, with the version of inboxd."),
+    (
+        "inboxd_build_info",
+        "Always 1. The version label contains the version of inboxd.",
+    ),
     (
         "inboxd_status",
-        "1 for the current verdict: healthy, warning or failing.",
+        "1 for the current health status (healthy, warning or failing), and 0 for the others.",
     ),
-    ("inboxd_problems", "Problems by severity."),
+    (
+        "inboxd_problems",
+        "Number of problems that the health check reports, by severity.",
+    ),
     (
         "inboxd_database_up",
-        "Whether the last check of the database succeeded.",
+        "1 if the last health check could read the database, and 0 otherwise.",
     ),
     (
         "inboxd_observed_timestamp_seconds",
-        "When the database was last read.",
+        "Unix time at which a health check last read the database.",
     ),
     (
         "inboxd_last_run_timestamp_seconds",
-        "When the last maintenance run ended.",
+        "Unix time at which the last maintenance run finished.",
     ),
-    ("inboxd_paused", "Whether maintenance is paused."),
+    (
+        "inboxd_paused",
+        "1 if maintenance is paused, and 0 otherwise.",
+    ),
     (
         "inboxd_inbox_status",
-        "1 for the current verdict on an inbox.",
+        "1 for the current health status of an inbox, and 0 for the other statuses.",
     ),
     (
         "inboxd_runway_seconds",
-        "Time until the last partition ends.",
+        "Seconds until the partitions that were created in advance are used up.",
     ),
-    ("inboxd_size_bytes", "Size of an inbox on disk."),
-    ("inboxd_dead_rows", "Dead rows in the days of an inbox."),
+    ("inboxd_size_bytes", "Size of an inbox on disk, in bytes."),
+    (
+        "inboxd_dead_rows",
+        "Number of dead rows in the partitions of an inbox.",
+    ),
     (
         "inboxd_vacuums",
-        "Vacuums of the days that an inbox has now.",
+        "Total number of vacuums of the current partitions of an inbox.",
     ),
     (
         "inboxd_doubled_messages",
-        "Messages that an exposure has doubled, until they are acknowledged.",
+        "Number of messages that were processed twice because of a gap in deduplication, and that \
+         have not been acknowledged with `inboxd acknowledge`.",
     ),
-    ("inboxd_partitions", "Partitions by state."),
+    (
+        "inboxd_partitions",
+        "Number of partitions of an inbox, by state.",
+    ),
     (
         "inboxd_messages_total",
-        "Committed new messages since the start of this process.",
+        "Number of new messages that were committed since this inboxd process started.",
     ),
     (
         "inboxd_duplicates_total",
-        "Duplicates since the start of this process, without unique violations.",
+        "Number of duplicates that were skipped since this inboxd process started. Duplicates \
+         that raise a unique violation are not counted.",
     ),
 ];
 

@@ -139,7 +139,7 @@ impl Observer {
             waiters.clear();
             self.update_webhook(&snapshot).await;
             if let Ok(Err(error)) = timeout(RENEWAL_TIMEOUT, self.renew_connection()).await {
-                tracing::debug!(%error, "could not renew the connection of the health check");
+                tracing::debug!(%error, "could not renew the health check's database connection");
             }
 
             tokio::select! {
@@ -315,7 +315,7 @@ impl Observer {
         let flush = self.recorder.flush(&mut checker.session, snapshot);
         // If the history cannot be written now, the next health check retries.
         if let Ok(Err(error)) = timeout_at(deadline, flush).await {
-            tracing::debug!(%error, "could not write the history");
+            tracing::debug!(%error, "could not write to the history, and will retry");
         }
     }
 

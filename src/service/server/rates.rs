@@ -170,8 +170,10 @@ fn write_rates(view: &mut InboxView, inbox: &Inbox, timeline: &Timeline, latest:
 
     let messages = per_minute(latest.messages - earlier.messages, elapsed);
     let duplicates = match &inbox.guard {
-        None => Err("Duplicates are not counted in a UUIDv7 inbox."),
-        Some(guard) if guard.filter.is_none() => Err("The filter is being built."),
+        None => Err("Duplicates are not counted in an inbox partitioned by UUIDv7 ids."),
+        Some(guard) if guard.filter.is_none() => {
+            Err("Duplicates are not counted until the duplicate filter has been built.")
+        }
         Some(_) => per_minute(latest.duplicates - earlier.duplicates, elapsed),
     };
     view.set_rates(messages, duplicates);
@@ -187,7 +189,7 @@ fn write_rates(view: &mut InboxView, inbox: &Inbox, timeline: &Timeline, latest:
 fn per_minute(count: u64, elapsed: TimeDelta) -> Result<u64, &'static str> {
     let milliseconds = elapsed.num_milliseconds().unsigned_abs();
     if milliseconds == 0 {
-        return Err("Counting has just begun.");
+        return Err("The rate is not known yet, because counting has just started.");
     }
     Ok(count * MILLISECONDS_PER_MINUTE / milliseconds)
 }
@@ -216,11 +218,11 @@ fn why_uncounted(inbox: &Inbox, observation: &Observation) -> Option<&'static st
     if !observation.server.counts_rows {
         Some(NO_COUNTS)
     } else if observation.server.is_read_only {
-        Some("A read-only server counts no inserts.")
+        Some("Inserts are not counted on a read-only server.")
     } else if inbox.is_pinned() {
-        Some("An undo is moving rows, which the server counts as inserts.")
+        Some("Not counted while the inbox is converted back, because moved rows count as inserts.")
     } else if inbox.parent.is_distributed() {
-        Some("Citus keeps these statistics on its workers.")
+        Some("Not counted, because Citus keeps these statistics on its worker nodes.")
     } else {
         None
     }

@@ -160,7 +160,7 @@ impl Scheduler {
         };
         match self.begin_run(session, requests).await {
             Ok(run) => {
-                let no_record = "the run has started, but cannot be recorded";
+                let no_record = "the maintenance run has started, but cannot be recorded";
                 let id = run.id().map_err(|error| error.context(no_record));
                 self.runs.note_beginning(id.as_ref().ok().copied());
                 answer_operators(requests, &id);

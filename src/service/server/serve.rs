@@ -26,7 +26,11 @@ pub(crate) async fn serve(
     let tokens = config.http.load_tokens(&config.variables)?;
     let receiver = config.webhook.url.clone().map(Receiver::new).transpose()?;
     let listener = bind(config.http.listen).await?;
-    tracing::info!(http = %listener.local_addr()?, schedule = %config.schedule.cron, "started");
+    tracing::info!(
+        http = %listener.local_addr()?,
+        schedule = %config.schedule.cron,
+        "the service has started"
+    );
 
     // A failed task stops the other tasks through this token, without cancelling the caller's.
     let stop = stop.child_token();
@@ -51,7 +55,7 @@ pub(crate) async fn serve(
 
 async fn bind(address: SocketAddr) -> anyhow::Result<TcpListener> {
     TcpListener::bind(address).await.with_context(|| {
-        format!("cannot listen on {address} (INBOXD_HTTP__LISTEN sets another address)")
+        format!("cannot listen on {address} (set INBOXD_HTTP__LISTEN to use another address)")
     })
 }
 
@@ -64,14 +68,18 @@ async fn supervise(mut tasks: JoinSet<()>, stop: &CancellationToken) -> anyhow::
     stop.cancel();
     let all_ended = async { while tasks.join_next().await.is_some() {} };
     if timeout(SHUTDOWN_TIMEOUT, all_ended).await.is_err() {
-        tracing::warn!("a run or a request did not end in time");
+        tracing::warn!(
+            "shutting down although a maintenance run or an HTTP request has not finished after \
+             {} seconds",
+            SHUTDOWN_TIMEOUT.as_secs()
+        );
     }
 
     if is_shutdown {
         return Ok(());
     }
     match first_ended {
-        Some(Err(panic)) => Err(panic).context("a task of the service ended"),
-        Some(Ok(())) | None => anyhow::bail!("a task of the service ended"),
+        Some(Err(panic)) => Err(panic).context("an internal task ended unexpectedly"),
+        Some(Ok(())) | None => anyhow::bail!("an internal task ended unexpectedly"),
     }
 }

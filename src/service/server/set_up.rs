@@ -29,7 +29,7 @@ pub(super) async fn init_if_needed(context: &Context, first_attempt: DropGuard) 
         let Err(error) = set_up.attempt(context).await else {
             return;
         };
-        tracing::warn!(%error, "could not set up the database");
+        tracing::warn!(%error, "could not set up the database, and will retry");
         drop(first_attempt.take());
 
         tokio::select! {

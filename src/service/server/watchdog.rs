@@ -29,9 +29,9 @@ impl Watchdog {
     /// Returns the name of a task that has had no heartbeat for too long.
     pub(super) fn stuck_task(&self) -> Option<&'static str> {
         if self.scheduler.age() > STUCK_AFTER {
-            Some("scheduler")
+            Some("maintenance scheduler")
         } else if self.observer.age() > STUCK_AFTER {
-            Some("observer")
+            Some("health check")
         } else {
             None
         }
@@ -51,11 +51,11 @@ pub(super) fn overdue_problem(
         return None;
     }
 
-    let mut problem = Problem::warning(ProblemKind::Overdue, "Maintenance does not run");
+    let mut problem = Problem::warning(ProblemKind::Overdue, "Maintenance is overdue");
     problem.since = now;
     match last_error {
         Some(error) => Some(problem.caused_by(&error)),
-        None => Some(problem.detail("The last run has not ended.")),
+        None => Some(problem.detail("The last maintenance run has not finished.")),
     }
 }
 

@@ -28,7 +28,7 @@ const REFUSALS: &[(&str, &str)] = &[
     ),
     (
         "(id int unique, parent int references t (id))",
-        "references it",
+        "references the table",
     ),
     (
         "(id int unique); create view recent as table t",
@@ -52,7 +52,7 @@ const REFUSALS: &[(&str, &str)] = &[
          create table t1 partition of t for values with (modulus 1, remainder 0);
          create trigger mine before update on t1
          for each row execute function suppress_redundant_updates_trigger()",
-        "would not fire for the new days",
+        "would not fire for rows in the new partitions",
     ),
     (
         "(id int unique); alter table t force row level security",
@@ -130,12 +130,12 @@ async fn nothing_changes_without_a_yes_or_with_a_wrong_flag() {
             .ok(&["adopt", "--dry-run"])
             .await
             .stdout
-            .contains("Its key is (message_id)")
+            .contains("message key is (message_id)")
     );
     scenario.inboxd(&["adopt"]).run().await.fails(1, "--yes");
     for (flag, error) in [
         ("--key=topic", "no unique key on (topic)"),
-        ("--key=typo", "not one of its columns"),
+        ("--key=typo", "not one of the table's columns"),
         ("--keep-while=typo is null", "keep_while"),
         ("--consumer-roles=typo", "consumer_roles"),
         (
@@ -153,7 +153,7 @@ async fn nothing_changes_without_a_yes_or_with_a_wrong_flag() {
 }
 
 #[tokio::test]
-async fn the_answer_comes_first_then_the_findings_and_only_then_the_notes() {
+async fn the_dry_run_opens_with_the_recommendation_the_answer_and_what_is_unchecked() {
     let scenario = table_with_a_message().await;
     let dry_run = async |flags: &[&str]| {
         scenario
@@ -161,20 +161,27 @@ async fn the_answer_comes_first_then_the_findings_and_only_then_the_notes() {
             .run()
             .await
     };
-    let text = dry_run(&["--retention=30d"]).await.success().stdout;
+    let flags = ["--retention=30d", "--watch=1m"];
+    let text = dry_run(&flags).await.success().stdout;
+    let end_of_opening = "\n\n";
     let parts = [
-        "public.inbox is ready to be adopted",
-        "Messages expire after 30 days",
+        "Recommendation: you do not need inboxd",
+        "The definition of public.inbox allows its conversion",
+        "Your consumers' statements have not been checked yet",
+        "The adoption itself checks them",
         "pg_stat_statements is not installed",
+        end_of_opening,
+        "Messages expire after 30 days",
         "Good to know",
         "inbox_pkey",
         "`inboxd adopt --undo --inbox public.inbox`",
         "39 index lookups",
         "under 12800 messages",
-        "you do not need inboxd",
+        "Reasons for the recommendation",
     ];
     let places = parts.map(|part| text.find(part).unwrap_or_else(|| panic!("{part}: {text}")));
     assert!(places[0] == 0 && places.is_sorted(), "{text}");
+    assert!(!text.lines().next().unwrap().contains("ready"), "{text}");
 
     for (change, answer, remedy) in [
         (
@@ -213,7 +220,7 @@ async fn a_note_appears_only_if_it_applies() {
         .await;
     let after = dry_run().await;
     for text in [
-        "An update does not renew a row",
+        "An update does not extend the life of a row",
         "Rails",
         "locks public.topics",
     ] {
@@ -257,7 +264,7 @@ async fn a_warning_needs_a_reason_in_the_table_or_its_statistics() {
         warnings(&scenario, &["--key=event", "--accept-differences"]).await,
         [
             "the unique key inbox_order_id_key will be enforced only within each partition",
-            "its rows are updated again and again: 1200 updates for 100 inserts",
+            "the table's rows are updated unusually often: 1200 updates for 100 inserts",
             "a crash or a failover empties the unlogged table public.inbox",
         ]
     );
@@ -271,7 +278,7 @@ async fn the_dry_run_foresees_the_verdict_on_a_lock_table_that_is_too_small() {
 
     // With three indexes, 64 locks for each connection are enough for 64 partitions.
     assert_eq!(warnings(&scenario, &["--retention=55d"]).await, [""; 0]);
-    let summary = "the retention is too long for the lock table";
+    let summary = "the retention period is too long for PostgreSQL's lock table";
     assert_eq!(warnings(&scenario, &["--retention=56d"]).await, [summary]);
 
     scenario.ok(&["adopt", "--yes", "--retention=55d"]).await;

@@ -19,8 +19,8 @@ async fn assert_stops(scenario: &Scenario, flags: &[&str], answer: &str, reason:
     assert_eq!(scenario.admin.schema(&[]).await, before);
 }
 
-const NOT_YET: &str = "is ready to be adopted after these changes";
-const REFUSED: &str = "is refused";
+const NOT_YET: &str = "cannot be converted into an inbox until you make the changes";
+const REFUSED: &str = "cannot be converted into an inbox, for the reasons";
 
 #[tokio::test]
 async fn the_line_for_ci_adopts_a_new_table_at_once_and_a_bad_migration_then_fails() {
@@ -71,7 +71,8 @@ async fn the_line_for_ci_adopts_a_new_table_at_once_and_a_bad_migration_then_fai
 #[tokio::test]
 async fn a_table_with_rows_needs_a_retention() {
     let scenario = table_with_a_message().await;
-    assert_stops(&scenario, &["--watch=0s"], NOT_YET, "no retention is given").await;
+    let reason = "no retention period was specified";
+    assert_stops(&scenario, &["--watch=0s"], NOT_YET, reason).await;
 
     let program = scenario.inboxd(&["adopt", "--yes"]);
     let output = program
@@ -134,7 +135,7 @@ async fn the_id_is_not_guessed_among_several_uuids() {
         "create table inbox (event_id uuid, tenant_id uuid, primary key (event_id, tenant_id))";
     scenario.app.execute(table).await;
     let by_id = "--partition-by=message_id";
-    assert_stops(&scenario, &[by_id], REFUSED, "several UUIDs").await;
+    assert_stops(&scenario, &[by_id], REFUSED, "several UUID columns").await;
 
     let partitioned = format!("drop table inbox; {table} partition by range (event_id)");
     scenario.app.execute(&partitioned).await;

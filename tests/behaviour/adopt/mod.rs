@@ -149,11 +149,14 @@ async fn a_day_with_unfinished_work_is_kept_with_a_warning() {
     );
     assert_eq!(
         scenario.problems().await,
-        ["inbox: an expired day cannot be removed"]
+        ["inbox: an expired partition cannot be removed"]
     );
     for command in ["plan", "run"] {
         let text = scenario.ok(&[command]).await.stdout;
-        assert!(text.contains("inbox_adopted is kept"), "{text}");
+        assert!(
+            text.contains("inbox_adopted has expired, but is kept"),
+            "{text}"
+        );
         assert!(!text.contains("drop inboxd_partitions.inbox_adopted") && !text.contains("FAILED"));
     }
     scenario
@@ -307,7 +310,7 @@ async fn unmanage_fails_if_it_cannot_remove_the_markers() {
 async fn an_undo_without_a_name_takes_the_only_inbox_or_asks_for_the_flag() {
     let scenario = Scenario::empty().await;
     let undo = async || scenario.inboxd(&["adopt", "--undo"]).run().await;
-    undo().await.fails(1, "name yours with --inbox");
+    undo().await.fails(1, "specify your table with --inbox");
 
     for name in ["--inbox=events", "--inbox=orders"] {
         scenario.ok(&["init", "--ahead=1", name]).await;

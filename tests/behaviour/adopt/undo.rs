@@ -24,7 +24,7 @@ const SHORT_LIFE: [&str; 5] = [
     "--removal-delay=0s",
 ];
 const UNDO: [&str; 2] = ["adopt", "--undo"];
-const UNFINISHED: &str = "inbox: an undo is not complete";
+const UNFINISHED: &str = "inbox: the conversion back to an ordinary table is not complete";
 
 async fn definition(scenario: &Scenario) -> String {
     scenario.admin.schema(&["--schema=public"]).await
@@ -165,7 +165,7 @@ async fn an_undo_is_refused_with_the_remedy_before_it_changes_anything() {
     for (cause, reason, cure) in [
         (
             "create function newest() returns inbox language sql as 'table inbox limit 1'",
-            "function public.newest() depends on it",
+            "function public.newest() depends on the inbox",
             "drop function newest",
         ),
         (
@@ -203,14 +203,15 @@ async fn an_undo_is_refused_with_the_remedy_before_it_changes_anything() {
         scenario.app.execute(cure).await;
     }
     scenario.ok(&["hold", "2027-03-03"]).await;
-    scenario.inboxd(&UNDO).run().await.fails(1, "is on hold");
+    let refused = scenario.inboxd(&UNDO).run().await;
+    refused.fails(1, "has a retention hold");
     scenario.ok(&["release", "2027-03-03"]).await;
     scenario.ok(&["pause", "--for=1h"]).await;
     scenario.inboxd(&UNDO).run().await.fails(1, "inboxd resume");
     scenario.ok(&["resume"]).await;
     let costs = scenario.ok(&["adopt", "--undo", "--dry-run"]).await.stdout;
     assert!(
-        ["3 rows must move", "disk space", "40001"]
+        ["3 rows must be moved", "disk space", "40001"]
             .iter()
             .all(|part| costs.contains(part)),
         "{costs}"
@@ -283,7 +284,7 @@ async fn a_row_that_a_worker_has_locked_moves_after_its_commit_and_keeps_the_upd
         .inboxd(&["adopt", "--undo", "--cancel"])
         .run()
         .await;
-    cancel.fails(1, "Stop it first");
+    cancel.fails(1, "Stop that command first");
     let waiting = "select count(*) from pg_locks where not granted";
     assert_eq!(scenario.admin.value::<i64>(waiting).await, 0);
     commit(worker).await;

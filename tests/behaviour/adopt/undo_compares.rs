@@ -62,7 +62,7 @@ async fn forced_row_security_stays_or_is_refused_while_it_would_hide_rows_that_m
     assert_eq!(scenario.deliver(2).await, Ok(1));
     scenario.app.execute(force).await;
     let refused = scenario.inboxd(&DRY_RUN).run().await;
-    refused.fails(1, "force it again after the undo");
+    refused.fails(1, "force row-level security again after the undo");
 }
 
 #[tokio::test]
@@ -82,7 +82,7 @@ async fn a_check_that_is_not_valid_is_refused_beforehand_only_if_it_would_stop_a
         let refused = scenario.inboxd(command).run().await;
         refused.fails(
             1,
-            "the check new is `not valid`, and would refuse to move 1 row",
+            "the check constraint new is `not valid`, and would reject 1 row",
         );
         assert!(!refused.stderr.contains("send all new rows"), "{refused:?}");
     }
@@ -105,7 +105,7 @@ async fn an_undo_says_beforehand_that_a_prepared_returning_star_will_fail() {
 
     for text in [dry_run, undo] {
         assert!(
-            text.contains("`returning *` then fails with 0A000"),
+            text.contains("`returning *` then fails with SQLSTATE 0A000"),
             "{text}"
         );
     }
@@ -176,7 +176,7 @@ async fn a_difference_that_can_be_known_is_refused_before_anything_changes_until
     ];
     for command in [&DRY_RUN[..], &UNDO] {
         let refused = scenario.inboxd(command).run().await;
-        refused.fails(1, "the key inbox_pkey cannot get its name back");
+        refused.fails(1, "the key inbox_pkey cannot get its original name back");
         for difference in differences {
             refused.fails(1, difference);
         }
@@ -233,7 +233,7 @@ async fn an_undo_that_would_lose_a_part_does_not_commit_and_names_both_ways_on()
         ),
         (
             "alter table inbox alter topic set storage main",
-            "tuning of the column topic",
+            "statistics configuration of the column topic",
         ),
         (
             "alter table inbox drop constraint inbox_topic_check",
@@ -291,7 +291,7 @@ async fn an_undo_that_would_lose_a_part_does_not_commit_and_names_both_ways_on()
 
     let refused = undo_with(&scenario, "drop policy known on inbox").await;
     let accepted = paste(&scenario, &refused.stderr, "--accept-differences").await;
-    assert!(accepted.contains("the policy known is lost"), "{accepted}");
+    assert!(accepted.contains("policy known is lost"), "{accepted}");
     assert!(scenario.admin.is_inbox_ordinary().await);
 }
 

@@ -21,7 +21,7 @@ use crate::support::{
 const STEPS: [&str; 5] = [
     "send all new rows",
     "move the rows",
-    "drop the empty day",
+    "drop the empty partition",
     "move the rows",
     "make public.inbox",
 ];

@@ -97,7 +97,7 @@ async fn statements_in_use_are_refused(setup: &str, blindness: Option<&str>) {
         (UPSERT.into(), "an upsert"),
         (
             format!("{good}; {cleanup}"),
-            "a delete or an update by `ctid`",
+            "a delete or an update that selects rows by `ctid`",
         ),
     ] {
         let consumer = Consumer::start(&scenario, &statements).await;
@@ -116,7 +116,7 @@ async fn statements_in_use_are_refused(setup: &str, blindness: Option<&str>) {
     let consumer = Consumer::start(&scenario, &good).await;
     let output = adopt(&scenario, &["--watch=2s"]).await.success();
     assert_eq!(
-        output.stderr.contains("but not just now"),
+        output.stderr.contains("but not during this check"),
         blindness.is_none()
     );
     assert_eq!(consumer.stop().await, [""; 0]);
@@ -265,7 +265,7 @@ async fn an_interrupted_watch_is_removed_at_once() {
     let scenario = table_with_a_message().await;
     let mut program = scenario.inboxd(&["adopt", "--yes", "--watch=10m"]).start();
     eventually("the watch", async || {
-        program.log().contains("inboxd: watch").then_some(())
+        program.log().contains("inboxd: observe").then_some(())
     })
     .await;
     program.signal("INT");
@@ -295,7 +295,7 @@ async fn a_table_that_gets_no_insert_is_not_adopted_until_the_operator_skips_the
 
     let cleanup = Consumer::start(&scenario, "delete from inbox where topic = 'old'").await;
     let output = adopt(&scenario, &["--watch=1s"]).await;
-    for text in ["got no insert in 1 s", "`--watch 10m`", "`--watch 0s`"] {
+    for text in ["no insert in 1 s", "`--watch 10m`", "`--watch 0s`"] {
         output.fails(1, text);
     }
     assert_eq!(scenario.admin.schema(&[]).await, before);
@@ -329,13 +329,14 @@ async fn batches_with_pauses_are_refused_with_a_conflict_target_and_adopted_with
 
     let text = output.stderr + &output.stdout;
     assert!(
-        text.contains("confirm that inserts go on") && !text.contains("NOT CONFIRMED"),
+        text.contains("confirm that inserts continue") && !text.contains("NOT CONFIRMED"),
         "{text}"
     );
-    for part_of_dry_run in ["Good to know", "Is it worth it", "Steps:", "WARNING"] {
+    assert!(text.contains("have not been checked yet"), "{text}");
+    for part_of_dry_run in ["Good to know", "Recommendation", "Steps:", "WARNING"] {
         assert!(!text.contains(part_of_dry_run), "{text}");
     }
-    let (_, after_watch) = text.split_once("inboxd: watch").unwrap();
+    let (_, after_watch) = text.split_once("inboxd: observe").unwrap();
     assert!(after_watch.lines().count() <= 15, "{text}");
     assert!(
         text.contains("`inboxd adopt --undo --inbox public.inbox`"),

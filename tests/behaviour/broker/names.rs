@@ -124,7 +124,7 @@ async fn without_the_control_schema_the_start_logs_that_nothing_is_checked() {
     start_and_stop("billing", &database).await.unwrap();
     start_and_stop("mail", &database).await.unwrap();
     let log = std::fs::read_to_string(log).unwrap();
-    assert_eq!(log.matches("nothing checks").count(), 2, "{log}");
+    assert_eq!(log.matches("consumer cannot check").count(), 2, "{log}");
 }
 
 #[tokio::test]

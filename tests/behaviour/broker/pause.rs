@@ -148,7 +148,8 @@ async fn a_wrong_name_of_the_id_header_pauses_the_consumer() {
         let misspelt = IdSource::header("evnet-id");
         Consumer::new("billing", inbox, database.pool.clone(), misspelt)
     };
-    let cause = "no valid id in the header \"evnet-id\"; check the IdSource, or add a fallback";
+    let cause = "no valid message id was found in the header \"evnet-id\"; check the consumer's \
+        IdSource, or add a fallback";
     assert_only_nine_are_set_aside(start, cause).await;
 }
 

@@ -192,7 +192,9 @@ async fn a_handler_that_never_returns_is_dead_lettered() {
         .with_attempts(1)
         .with_timeout(Duration::from_secs(1));
     let dead = consume(consumer, numbered(0..1, 1), |_, _| pending()).await;
-    assert_eq!(dead, ["the handler failed: it took too long"]);
+    let reason = "the handler failed: the transaction exceeded its time limit of 1s; make the \
+        handler faster, or raise the limit with Consumer::with_timeout";
+    assert_eq!(dead, [reason]);
 }
 
 #[tokio::test]

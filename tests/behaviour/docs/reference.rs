@@ -102,13 +102,16 @@ async fn commands(database: &Database) -> String {
 fn options(usage: &str) -> String {
     const COMMON: [&str; 5] = ["config", "database", "help", "json", "reason"];
     let own = usage.split("\nPolicy").next().unwrap();
-    let lines = own.lines().filter(|line| line.trim().starts_with('-'));
+    // A description is indented further than an option, and a line of it can begin with a flag.
+    let lines = own
+        .lines()
+        .filter(|line| line.trim().starts_with('-') && !line.starts_with("       "));
     let mut options: Vec<_> = lines
         .filter_map(|line| line.split_once("--")?.1.split("  ").next())
         .filter(|option| !COMMON.iter().any(|common| option.starts_with(common)))
         .map(|option| format!("`--{option}`"))
         .collect();
-    options.extend((own != usage).then(|| "the policy".to_owned()));
+    options.extend((own != usage).then(|| "policy flags".to_owned()));
     options.join(", ")
 }
 
@@ -161,18 +164,18 @@ async fn the_reference_is_what_the_program_says() {
     let parts = [
         (
             "<!-- commands -->",
-            "command | does | options",
+            "Command | Description | Options",
             commands(&database).await,
         ),
         ("<!-- configuration -->", "", configuration),
         (
             "<!-- endpoints -->",
-            "request | does | takes | returns",
+            "Request | Description | Request body | Response body",
             endpoints(&document),
         ),
         (
             "<!-- metrics -->",
-            "metric | labels | meaning",
+            "Metric | Labels | Meaning",
             metrics(&samples),
         ),
     ];

@@ -195,7 +195,7 @@ async fn a_marker_with_a_note_behind_it_is_a_warning() {
     scenario.app.execute(&note).await;
     assert_eq!(
         scenario.problems().await,
-        ["inbox: our comment on a day was replaced"]
+        ["inbox: inboxd's comment on a partition was replaced or removed"]
     );
 }
 

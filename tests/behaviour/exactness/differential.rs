@@ -142,7 +142,7 @@ async fn adopt_as_expected(scenario: &Scenario, name: &str, table: &RealTable) {
             return assert_eq!(*key, serde_json::json!(table.key), "{}", table.create);
         }
         "refused: a function uses its row type" => "row type",
-        "refused: a foreign key references it" => "references it",
+        "refused: a foreign key references it" => "references the table",
         _ => "--key",
     };
     let before = scenario.admin.schema(&[]).await;

@@ -69,7 +69,7 @@ async fn a_key_is_never_narrowed() {
         .inboxd(&["adopt", "--yes", "--key=message_id"])
         .run()
         .await;
-    narrow.fails(1, "the key of public.inbox is (consumer, message_id)");
+    narrow.fails(1, "message key of public.inbox is (consumer, message_id)");
     scenario.ok(&["adopt", "--yes", "--retention=3d"]).await;
     for consumer in ["billing", "mail"] {
         let claim = claim(consumer).replace("(consumer, message_id)", "");

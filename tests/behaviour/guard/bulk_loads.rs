@@ -7,7 +7,8 @@ use crate::support::{
 
 const AS_REPLICA: &str = "set session_replication_role = replica";
 
-const BYPASSED: &str = "inbox: rows have bypassed the guard, as in a restore or another bulk load";
+const BYPASSED: &str =
+    "inbox: rows have bypassed the guard trigger, for example in a restore or bulk load";
 
 /// An inbox with the messages 1 to 20 in a closed day.
 async fn closed_yesterday() -> Scenario {

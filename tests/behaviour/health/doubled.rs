@@ -11,7 +11,7 @@ use crate::support::{
     scenario::{FIRST_PARTITION, Scenario, attempt, commit, insert, message_id},
 };
 
-const NOT_COUNTED: &str = "inbox: the doubled messages cannot be counted";
+const NOT_COUNTED: &str = "inbox: the messages that were processed twice cannot be counted";
 
 fn inserts(numbers: Range<u32>) -> String {
     let statements: Vec<String> = numbers.map(insert).collect();
@@ -114,7 +114,7 @@ async fn the_warning_lasts_until_it_is_acknowledged_and_a_later_exposure_counts_
     scenario.run().await;
     assert_eq!(scenario.problems().await, [""; 0]);
     let again = scenario.inboxd(&["acknowledge", "--doubled"]).run().await;
-    again.fails(1, "has no warning about doubled messages");
+    again.fails(1, "has no warning about messages that were processed twice");
 
     // A pause does not keep a repair from counting.
     scenario.ok(&["pause", "--for=1h"]).await;
@@ -124,7 +124,10 @@ async fn the_warning_lasts_until_it_is_acknowledged_and_a_later_exposure_counts_
     assert!(scenario.problems().await.contains(&warning));
     assert_eq!(
         counts_in_history(&scenario).await,
-        ["1 doubled message", "3 doubled messages"]
+        [
+            "1 message that was processed twice",
+            "3 messages that were processed twice"
+        ]
     );
 }
 
@@ -135,7 +138,10 @@ async fn an_exposure_that_doubled_nothing_ends_healthy_and_the_history_says_so()
     scenario.run().await;
     scenario.live_days(1).await;
     assert_eq!(scenario.problems().await, [""; 0]);
-    assert_eq!(counts_in_history(&scenario).await, ["0 doubled messages"]);
+    assert_eq!(
+        counts_in_history(&scenario).await,
+        ["0 messages that were processed twice"]
+    );
 }
 
 #[tokio::test]
@@ -239,5 +245,8 @@ async fn keys_with_a_null_and_the_rows_of_an_adopted_table_without_a_key_are_not
 
     deliver_unguarded(&scenario, 2..3).await;
     scenario.run().await;
-    assert_eq!(counts_in_history(&scenario).await, ["0 doubled messages"]);
+    assert_eq!(
+        counts_in_history(&scenario).await,
+        ["0 messages that were processed twice"]
+    );
 }

@@ -38,7 +38,7 @@ async fn a_run_records_its_repair_and_the_time_since_the_last_run() {
     let repair = only_event(&scenario, "repair").await;
     assert_eq!(
         repair["description"],
-        "Repaired inbox: the guard is missing or disabled"
+        "Repaired inbox: the guard trigger that detects duplicates is missing or disabled"
     );
     let [from, to] = exposure(&scenario).await;
     assert!(
@@ -126,7 +126,7 @@ async fn an_outage_of_the_database_is_recorded_afterwards() {
     let ended = only_event(&scenario, "problem_ended").await;
     assert_eq!(
         ended["description"],
-        "Ended after 2 hours: The database cannot be reached"
+        "Problem ended after 2 hours: The database cannot be reached"
     );
 }
 

@@ -122,7 +122,7 @@ async fn a_lock_on_one_day_is_failing_also_for_a_superuser() {
         .await
         .stdout;
     assert!(
-        text.contains("FAILING inbox: inserts wait for a lock") && text.contains("(dba,"),
+        text.contains("FAILING inbox: inserts are waiting for a lock") && text.contains("(dba,"),
         "{text}"
     );
 }

@@ -10,7 +10,7 @@ use crate::support::{
     scenario::{Scenario, attempt, commit, insert},
 };
 
-const STALLED: &str = "inbox: consumers wait, and nothing commits";
+const STALLED: &str = "inbox: consumers are waiting, and none of them commits";
 
 /// The role `worker` consumes. `app` cannot see the state of its sessions.
 async fn with_worker(flags: &[&str]) -> (Scenario, Database) {

@@ -181,7 +181,7 @@ async fn what_can_lose_or_double_messages_is_failing_until_the_remedy_is_followe
     let problem = views
         .agree(
             "failing",
-            Some("inbox: a further unique index drops new messages"),
+            Some("inbox: an additional unique index can reject new messages"),
         )
         .await;
     assert!(
@@ -205,7 +205,7 @@ async fn what_can_lose_or_double_messages_is_failing_until_the_remedy_is_followe
         problem["remedy"]
             .as_str()
             .unwrap()
-            .contains("give it its old name again"),
+            .contains("restore its old name"),
         "{problem}"
     );
     inboxd(database, &["run"]).config(CONFIG).run().await;
@@ -276,7 +276,7 @@ async fn different_clocks_are_a_warning() {
     views
         .agree(
             "warning",
-            Some("The clocks of database and host differ by 10 minutes"),
+            Some("The clocks of the database server and the inboxd host differ by 10 minutes"),
         )
         .await;
     server.clock.step(TimeDelta::minutes(-10));

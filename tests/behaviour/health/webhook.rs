@@ -75,7 +75,8 @@ async fn two_replicas_post_each_change_once_also_an_outage_of_the_database() {
 
     scenario.app.execute(BREAK).await;
     let text = receiver.expect("failing", &services).await["text"].to_string();
-    let expected = "failing\\n• inbox: a further unique index drops new messages, since Mon 1 Mar";
+    let expected =
+        "failing\\n• inbox: an additional unique index can reject new messages, since Mon 1 Mar";
     assert!(text.contains(expected), "{text}");
     scenario.app.execute(CURE).await;
     receiver.expect("healthy", &services).await;

@@ -129,23 +129,23 @@ async fn operators_can_hold_a_day_pause_and_forget_a_message() {
     run(&database, &["release", &today]).await.success();
     run(&database, &["release", &today])
         .await
-        .fails(1, "is not on hold");
+        .fails(1, "has no retention hold");
     run(&database, &["hold", "2020-01-01"])
         .await
-        .fails(1, "2020-01-01 of public.inbox has no partition");
+        .fails(1, "public.inbox has no partition for 2020-01-01");
     run(&database, &["acknowledge", &today])
         .await
-        .fails(1, "is not lost");
+        .fails(1, "are not reported as lost");
     run(&database, &["pause", "--for", "400d"])
         .await
-        .fails(1, "within a year");
+        .fails(1, "at most one year from now");
 
     let id = Uuid::new_v4();
     let insert = format!("insert into inbox (message_id, topic) values ('{id}', 'orders')");
     let id = id.to_string();
     run(&database, &["message", &id])
         .await
-        .fails(1, "is unknown");
+        .fails(1, "no message with this key was found");
     database.execute(&insert).await;
     assert!(
         run(&database, &["message", &id])
@@ -183,7 +183,7 @@ async fn wrong_input_is_refused_with_the_remedy() {
         .config(two)
         .run()
         .await
-        .fails(1, "add --inbox with one of public.a, public.b");
+        .fails(1, "Choose one of them with --inbox: public.a, public.b");
     run(&database, &["hold", "2026-12-21", "--inbox", "c"])
         .await
         .fails(1, "public.c is not an inbox");
@@ -203,7 +203,7 @@ async fn wrong_input_is_refused_with_the_remedy() {
     let typos = "[[inbox]]\nretension = '7d'\nahead = 0";
     let output = inboxd(&database, &["plan"]).config(typos).run().await;
     output.fails(1, "inbox[0].retension");
-    output.fails(1, "ahead: use 1 to 366 days");
+    output.fails(1, "ahead: must be from 1 to 366 days");
 }
 
 #[tokio::test]
@@ -252,13 +252,13 @@ async fn a_message_is_found_by_its_own_key_in_all_inboxes() {
         .inboxd(&["message", "a/b"])
         .run()
         .await
-        .fails(1, "the key of public.mail is (source, number)");
+        .fails(1, "the message key of public.mail is (source, number)");
     let forget = ["message", "a/b", "7", "--forget", "--reason=replay"];
     scenario
         .inboxd(&forget)
         .run()
         .await
-        .fails(1, "public.mail, public.sms have this message");
+        .fails(1, "in several inboxes (public.mail, public.sms)");
     scenario
         .ok(&[&forget[..], &["--inbox=mail"]].concat())
         .await;
@@ -279,7 +279,7 @@ async fn a_retention_that_does_not_fit_the_lock_table_is_a_warning() {
     let scenario = Scenario::inbox_with(&["--retention=365d"]).await;
     assert_eq!(
         scenario.problems().await,
-        ["inbox: the retention is too long for the lock table"]
+        ["inbox: the retention period is too long for PostgreSQL's lock table"]
     );
 }
 

@@ -40,7 +40,7 @@ async fn no_partition_shows_the_rows_that_a_policy_hides() {
             .await;
         if is_set_later {
             scenario.app.execute(TENANTS).await;
-            let problem = "inbox: row-level security does not hold for some partitions";
+            let problem = "inbox: row-level security is not enabled on some partitions";
             assert_eq!(scenario.problems().await, [problem]);
             scenario.follow_remedy().await;
         }

@@ -13,7 +13,7 @@ async fn a_foreign_key_of_the_inbox_does_not_hold_up_the_referenced_table() {
     scenario.app.execute(topics).await;
     let plan = scenario.ok(&["plan"]).await.stdout;
     assert!(
-        plan.contains("waits up to 100 ms for a lock on public.topics"),
+        plan.contains("briefly locks public.topics"),
         "{plan}"
     );
 

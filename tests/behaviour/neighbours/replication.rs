@@ -81,7 +81,7 @@ async fn a_subscriber_of_the_root_follows_for_longer_than_the_retention() {
             let identity = if day == 2 { "default" } else { "nothing" };
             let change = format!("alter table inbox replica identity {identity}");
             publisher.app.execute(&change).await;
-            let problem = "inbox: the replica identity does not suit its publication";
+            let problem = "inbox: the replica identity is unsuitable for logical replication";
             assert_eq!(publisher.problems().await, [problem]);
             publisher.follow_remedy().await;
         }
@@ -165,7 +165,7 @@ async fn a_move_to_another_server_keeps_every_message_and_the_maintenance() {
     );
     assert_eq!(new.problems().await, [""; 0]);
     let [count] = new.events("count").await.try_into().unwrap();
-    assert!(count.to_string().contains("has 0 doubled"), "{count}");
+    assert!(count.to_string().contains("has 0 messages that were processed twice"), "{count}");
 }
 
 #[tokio::test]
@@ -199,7 +199,7 @@ async fn each_publication_that_a_subscriber_cannot_follow_is_named_until_it_is_a
             "a new table each day",
         ),
         ("for tables in schema public", "a new table each day"),
-        ("for table inbox_2027_03_03", "single days"),
+        ("for table inbox_2027_03_03", "individual partitions"),
         (
             "for table inbox with (publish_via_partition_root, publish = 'insert')",
             "deletes",
@@ -215,7 +215,7 @@ async fn each_publication_that_a_subscriber_cannot_follow_is_named_until_it_is_a
             status.code == Some(1) && status.stdout.contains(text),
             "{status:?}"
         );
-        for advice in ["Debezium", "readers ignore the inbox"] {
+        for advice in ["Debezium", "of the publication ignores the inbox"] {
             assert!(status.stdout.contains(advice), "{status:?}");
         }
         scenario.follow_remedy().await;
@@ -225,7 +225,7 @@ async fn each_publication_that_a_subscriber_cannot_follow_is_named_until_it_is_a
         .inboxd(&["acknowledge", "--publication=other"])
         .run()
         .await;
-    unknown.fails(1, "no publication other includes public.inbox");
+    unknown.fails(1, "no publication named other that includes public.inbox");
 }
 
 #[tokio::test]

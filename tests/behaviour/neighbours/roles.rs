@@ -122,7 +122,7 @@ async fn an_inbox_with_a_new_owner_is_failing_until_its_objects_follow() {
         .await;
     assert_eq!(
         scenario.problems().await,
-        ["inbox: some of its objects have another owner"]
+        ["inbox: some of inboxd's objects are not owned by the inbox's owner"]
     );
     scenario.follow_remedy().await;
     scenario.live_days(1).await;

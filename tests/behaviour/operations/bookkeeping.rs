@@ -66,7 +66,7 @@ async fn a_policy_that_cannot_be_read_is_left_alone_and_removes_nothing() {
         assert_eq!(scenario.app.value::<String>(POLICY).await, changed);
         assert_eq!(
             scenario.problems().await,
-            ["inbox: its stored policy cannot be read"]
+            ["inbox: the stored policy cannot be read"]
         );
         assert!(scenario.exists("inbox_2027_03_11").await);
         assert_eq!(scenario.deliver(2).await, Ok(1));
@@ -96,7 +96,7 @@ async fn the_guard_of_a_newer_version_is_left_alone() {
     assert_eq!(scenario.admin.schema(&[]).await, before);
     assert_eq!(
         scenario.problems().await,
-        ["inbox: a newer inboxd has installed its guard"]
+        ["inbox: the guard trigger was installed by a newer version of inboxd"]
     );
 }
 

@@ -18,14 +18,17 @@ async fn the_dry_run_finds_the_rows_of_a_day_and_says_whether_inboxd_is_needed()
         analyze inbox";
     scenario.app.execute(table).await;
     let small = scenario.ok(&["adopt", "--dry-run"]).await.stdout;
-    for text in ["you do not need inboxd", "3000 rows. That is 100 a day"] {
+    for text in [
+        "you do not need inboxd",
+        "3000 rows. It receives an estimated 100 rows a day",
+    ] {
         assert!(small.contains(text), "{small}");
     }
 
     let grow = "update pg_class set reltuples = 75e6 where relname = 'inbox'";
     scenario.admin.execute(grow).await;
     let large = scenario.ok(&["adopt", "--dry-run"]).await.stdout;
-    for text in ["it? Yes", "2.5 million a day"] {
+    for text in ["Recommendation: use inboxd", "2.5 million rows a day"] {
         assert!(large.contains(text), "{large}");
     }
 }
@@ -42,7 +45,7 @@ async fn the_dry_run_compares_the_memory_that_an_inbox_needs_with_shared_buffers
     scenario.app.execute(table).await;
 
     for (rows, needed, answer) in [
-        ("7e6", "about 129.0 MB of shared_buffers", "it? Yes, if"),
+        ("7e6", "about 129.0 MB of shared_buffers", "use inboxd if"),
         ("14e6", "about 258.0 MB of shared_buffers", "add memory"),
     ] {
         let grow = format!("update pg_class set reltuples = {rows} where relname = 'inbox'");
@@ -67,7 +70,11 @@ async fn the_dry_run_finds_the_rate_of_a_table_that_holds_only_a_few_hours() {
     scenario.admin.execute(table).await;
     let dry_run = scenario.inboxd_as("postgres", &["adopt", "--dry-run"]);
     let output = dry_run.run().await.success().stdout;
-    for text in ["it? Yes", "2 million a day", "14 million in 7 days"] {
+    for text in [
+        "Recommendation: use inboxd",
+        "2 million rows a day",
+        "14 million in a retention period of 7 days",
+    ] {
         assert!(output.contains(text), "{output}");
     }
 }

@@ -25,7 +25,7 @@ async fn a_command_covers_all_databases_or_asks_for_one() {
         .fails(1, "--database with one of shard_000, shard_001");
     run(&["plan", "--database=other"])
         .await
-        .fails(1, "there is no database other");
+        .fails(1, "no database named other is configured");
     run(&["pause", "--for=9d", "--database=shard_002"])
         .await
         .success();

@@ -68,7 +68,10 @@ async fn a_restart_does_not_take_back_an_unmanaged_inbox() {
 async fn a_short_token_is_refused_with_the_name_of_its_variable() {
     let program = inboxd(&nowhere(), &["serve"]).env("INBOXD_ADMIN_TOKEN", "short");
     let output = program.run().await;
-    output.fails(1, "INBOXD_ADMIN_TOKEN: use at least 16 characters");
+    output.fails(
+        1,
+        "INBOXD_ADMIN_TOKEN: a token must have at least 16 characters",
+    );
 }
 
 #[tokio::test]

@@ -8,7 +8,7 @@ use crate::support::{
     scenario::{FIRST_PARTITION, Scenario},
 };
 
-const MISMATCH: &str = "inbox: the stored policy keeps less than the configuration";
+const MISMATCH: &str = "inbox: the stored policy keeps less data than the configuration";
 
 /// Starts a service with this retention in its file, and waits until it has stored that.
 async fn serve_with_retention(scenario: &Scenario, days: u32) -> Service {
@@ -173,7 +173,7 @@ async fn the_warning_can_be_taken_back_or_acknowledged_and_the_delay_remains() {
     assert_eq!(scenario.run().await.steps(), [""; 0]);
     assert_eq!(scenario.problems().await, [""; 0]);
     let again = scenario.inboxd(&["acknowledge", "--policy"]).run().await;
-    again.fails(1, "has no warning about a change of its policy");
+    again.fails(1, "has no warning about a policy change");
 }
 
 #[tokio::test]

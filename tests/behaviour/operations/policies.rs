@@ -85,7 +85,7 @@ async fn an_unknown_policy_removes_nothing_until_a_retention_is_given() {
     assert_eq!(scenario.deliver(1).await, Ok(0));
     assert_eq!(
         scenario.problems().await,
-        ["inbox: the retention is unknown"]
+        ["inbox: the retention period is unknown"]
     );
     scenario.follow_remedy().await;
     assert_eq!(scenario.problems().await, [""; 0]);
@@ -96,7 +96,7 @@ async fn a_shortened_retention_is_a_warning_with_its_cost_and_can_be_undone() {
     let scenario = twenty_days_of_thirty().await;
     scenario.ok(&["policy", "--retention", "15d"]).await;
     scenario.run().await;
-    let warning = "inbox: the retention was shortened from 30 days to 15 days";
+    let warning = "inbox: the retention period was shortened from 30 days to 15 days";
     assert_eq!(scenario.problems().await, [warning]);
     let service = scenario.inboxd(&["serve"]).start();
     let detail = service.wait_for_verdict("warning").await["problems"][0]["detail"].to_string();

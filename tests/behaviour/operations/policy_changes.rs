@@ -26,7 +26,7 @@ async fn with_several_inboxes_a_change_needs_a_name_or_all() {
     scenario.ok(&["init", "--inbox=mail"]).await;
 
     let unnamed = scenario.inboxd(&["policy", "--retention=30d"]).run().await;
-    unnamed.fails(1, "add --all, or --inbox with one of");
+    unnamed.fails(1, "add --all, or add --inbox with one of");
     assert_eq!(retentions(&scenario).await, ["7days", "7days"]);
 
     let arguments = ["policy", "--inbox=mail", "--retention=30d"];
@@ -36,7 +36,9 @@ async fn with_several_inboxes_a_change_needs_a_name_or_all() {
 
     let all = scenario.ok(&["policy", "--all", "--retention=9d"]).await;
     assert_eq!(
-        all.stdout.matches("keeps less than before").count(),
+        all.stdout
+            .matches("keeps less data than the previous one")
+            .count(),
         1,
         "{all:?}"
     );

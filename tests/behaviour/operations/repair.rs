@@ -5,7 +5,8 @@ use crate::support::{
     traffic::{CREATE_WORK, Traffic, deliver_all, usual_claim},
 };
 
-const BYPASSED: &str = "inbox: rows have bypassed the guard, as in a restore or another bulk load";
+const BYPASSED: &str =
+    "inbox: rows have bypassed the guard trigger, for example in a restore or bulk load";
 
 /// Puts a message into the first day in a way that nothing in the catalog shows.
 async fn smuggle(scenario: &Scenario, number: u32) {

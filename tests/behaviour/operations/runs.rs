@@ -98,7 +98,7 @@ async fn a_day_that_cannot_be_removed_does_not_hold_up_the_others() {
     );
     assert_eq!(
         scenario.problems().await,
-        ["inbox: an expired day cannot be removed"]
+        ["inbox: an expired partition cannot be removed"]
     );
     scenario.skip_days(1);
     assert_eq!(scenario.run().await.done("drop"), ["inbox_2027_03_02"]);

@@ -163,7 +163,7 @@ async fn a_database_whose_secret_is_missing_fails_alone() {
     for (name, cause) in [
         ("missing", "databases.missing.file: cannot read the file"),
         ("empty", "databases.empty.file: the file is empty"),
-        ("invalid", "databases.invalid.file: write it as a URL"),
+        ("invalid", "databases.invalid.file: the value must be a URL"),
         (
             "unset",
             "databases.unset.variable: the environment variable is not set",

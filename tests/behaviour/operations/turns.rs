@@ -145,7 +145,8 @@ async fn four_runs_work_at_once_three_of_them_scan_and_the_api_waits_for_none() 
     site.wait_until_at_gate(3).await;
 
     site.open_gate(FILTER_BUILD).await;
-    let has_filter = "select from inboxd.events where description ~ 'created.*built the filter'";
+    let has_filter =
+        "select from inboxd.events where description ~ 'created.*built the duplicate filter'";
     site.wait_in_each_database(has_filter).await;
 }
 

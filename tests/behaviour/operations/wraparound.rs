@@ -55,7 +55,7 @@ async fn a_busy_server_gets_a_freeze_of_yesterday_until_it_has_the_advised_value
     let scenario = scenario().await;
     scenario.ok(&["init"]).await;
     let frozen = live_day(&scenario, 25_000).await;
-    assert_eq!(frozen, ["inbox_2027_03_03", "inbox_2027_03_01"]);
+    assert_eq!(frozen, ["inbox_2027_03_01", "inbox_2027_03_03"]);
     let ages =
         "select max(age(relfrozenxid)) from pg_class where relname ~ '^inbox_2027_03_0[13]$'";
     assert!(scenario.app.value::<i32>(ages).await < 5_000);

@@ -76,8 +76,8 @@ pub(super) async fn dead_letters_keep_their_origin_and_a_replay_is_processed_onc
         }
         dead.close().await;
         letters.sort_by_key(|letter| letter.payload.clone());
-        let no_id = "the message was rejected: it has no valid id in the header \"event-id\"; \
-            check the IdSource, or add a fallback with IdSource::or";
+        let no_id = "the message was rejected: no valid message id was found in the header \
+            \"event-id\"; check the consumer's IdSource, or add a fallback with IdSource::or";
         for (letter, (id, reason)) in letters.iter().zip([
             (None, no_id),
             (Some("1"), "the message was rejected: attempt 1"),

@@ -180,7 +180,7 @@ async fn dead_letters_that_a_wildcard_would_bring_back_are_refused_at_the_start(
     let (broker, database) = (start().await, prepared().await);
     let source = broker.source_of(QUEUE, "orders.dead").await;
     let error = refusal(consumer(&database.pool), source).await;
-    assert!(error.contains("leads back"), "{error}");
+    assert!(error.contains("would receive its own dead"), "{error}");
 
     let config = pull::Config {
         durable_name: Some("new".to_owned()),
@@ -277,7 +277,7 @@ async fn a_header_that_kills_the_client_ends_the_run_and_the_next_start_names_it
     broker.publish_with_city(b"Ko\rln").await;
     broker.publish(&numbered(50..100, 100)).await;
 
-    for cause in ["client has died", "nats stream rmm orders 51"] {
+    for cause in ["client has stopped working", "nats stream rmm orders 51"] {
         let error = refusal(consumer(&database.pool), broker.source().await).await;
         assert!(error.contains(cause), "{error}");
     }

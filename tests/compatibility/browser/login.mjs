@@ -16,7 +16,7 @@ try {
   assert.equal(await admin.textContent('h1'), 'inbox');
 
   const reader = await open(dialog(readToken));
-  await press(reader, '#run', 'may only read');
+  await press(reader, '#run', 'token is read-only');
 
   const bookmark = await open({}, `anyone:${adminToken}@`);
   await press(bookmark, '#run', 'had nothing to do');

@@ -19,13 +19,13 @@ try {
   await press(page, '#run', 'had nothing to do');
   await press(page, '#pause', 'is paused', 'upgrade');
   await page.waitForSelector('.notice:has-text("upgrade")');
-  await press(page, '#resume', 'is resumed');
+  await press(page, '#resume', 'has resumed');
 
   await page.fill('[name=key]', key);
   await follow(page, 'text=Find message', '/message');
   await page.waitForSelector('dd:has-text("2027-03-01")');
   await inspect(page, 'message');
-  await press(page, 'text=Forget…', 'is forgotten', 'replay');
+  await press(page, 'text=Forget…', 'was deleted from the inbox', 'replay');
   await page.waitForSelector('.notice:has-text("unknown")');
 
   await follow(page, '.home', '/');
@@ -38,12 +38,18 @@ try {
   await press(page, 'tr:has-text("Mon 1 Mar") button', 'is on hold', 'audit');
   await page.waitForSelector('td:has-text("held audit")');
   await inspect(page, 'inbox');
-  await press(page, 'text=Release…', 'may expire', 'done');
-  await press(page, 'text=Acknowledge…', 'is accepted', 'only tests');
+  await press(page, 'text=Release…', 'is released', 'done');
+  await press(page, 'text=Acknowledge…', 'is acknowledged', 'only tests');
   await page.waitForSelector('.hero.healthy');
 
-  await follow(page, 'text=its history', '/history');
-  for (const text of ['processed twice', 'Tue 2 Mar are gone', 'Ended after', 'local: “replay”']) {
+  await follow(page, 'text=history of this inbox', '/history');
+  const events = [
+    'processed twice',
+    'Tue 2 Mar are gone',
+    'Problem ended after',
+    'local: “replay”',
+  ];
+  for (const text of events) {
     await page.waitForSelector(`li:has-text("${text}")`);
   }
   await inspect(page, 'history');
@@ -51,7 +57,7 @@ try {
   await page.waitForSelector('td:has-text("repair the guard")');
   await inspect(page, 'run');
 
-  await unanswered.waitForSelector('#message:has-text("does not answer")');
+  await unanswered.waitForSelector('#message:has-text("is not responding")');
 } finally {
   await browser.close();
 }

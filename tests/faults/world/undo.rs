@@ -6,7 +6,11 @@ const UNDO: &[&str] = &["adopt", "--undo"];
 const CANCEL: &[&str] = &["adopt", "--undo", "--cancel"];
 
 /// The errors that other faults cause: a refusal, a view of a day, and a missing day.
-const EXCUSES: [&str; 3] = ["after these changes", "(2BP01)", "no day for all rows"];
+const EXCUSES: [&str; 3] = [
+    "after these changes",
+    "(2BP01)",
+    "no partition that could take all rows",
+];
 
 impl World {
     /// Other faults may refuse or block the undo. If it is not complete, it is cancelled.

@@ -24,7 +24,13 @@ pub(super) fn store_offsets<C: ConsumerContext>(client: &BaseConsumer<C>, partit
         let partition = partition.number;
         // librdkafka takes the offset of the last processed record, and commits the next one.
         if let Err(error) = client.store_offset(&topic, partition, position - 1) {
-            tracing::warn!(%error, topic, partition, "the offset will not be committed");
+            tracing::warn!(
+                %error,
+                topic,
+                partition,
+                "could not store a Kafka offset for the next commit, so records that were already \
+                 processed may be delivered again"
+            );
         }
     }
 }

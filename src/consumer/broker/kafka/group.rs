@@ -62,7 +62,7 @@ impl Group {
             Code::BadCompression | Code::NotImplemented => true,
             // librdkafka recovers from the other errors by itself.
             _ => {
-                tracing::warn!(%error, reason, "Kafka reports a problem");
+                tracing::warn!(%error, reason, "the Kafka client reported an error, and continues");
                 return None;
             }
         };
@@ -79,7 +79,11 @@ impl Group {
     fn revoke_partitions(&self, client: &Client, revoked: &TopicPartitionList) {
         // Resume revoked partitions, or they would still be paused when they are assigned again.
         if let Err(error) = client.resume(revoked) {
-            tracing::warn!(%error, "revoked partitions stay paused");
+            tracing::warn!(
+                %error,
+                "could not resume the revoked Kafka partitions, so they may still be paused when \
+                 they are assigned to this consumer again"
+            );
         }
         // Store the offsets first, because revoking forgets them.
         commit_offsets::store_offsets(client, &self.partitions);
@@ -103,7 +107,12 @@ impl ConsumerContext for Group {
         match rebalance {
             Rebalance::Assign(assigned) if self.starts_at_end => {
                 if let Err(error) = commit_offsets::commit_end_where_missing(client, assigned) {
-                    tracing::warn!(%error, "new partitions get a position with their first record");
+                    tracing::warn!(
+                        %error,
+                        "could not commit a starting offset for the newly assigned Kafka \
+                         partitions; each offset will be committed when the first record of its \
+                         partition arrives"
+                    );
                 }
             }
             Rebalance::Revoke(revoked) => self.revoke_partitions(client, revoked),

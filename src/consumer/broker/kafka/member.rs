@@ -125,7 +125,7 @@ impl Poller {
     /// Polls until the member is dropped or the client fails, and then leaves the group.
     fn run(mut self) {
         let result = panics::catch(|| self.poll_until_closed()).unwrap_or_else(|panic| {
-            let reason = format!("the thread of the Kafka client has died: {panic}");
+            let reason = format!("the thread that polls Kafka has panicked: {panic}");
             Err(SourceError::permanent(reason))
         });
         if let Err(error) = result {
@@ -153,7 +153,7 @@ impl Poller {
                 Ok(Some(message)) => self.track_and_buffer(message),
                 Ok(None) => {}
                 Err(error @ KafkaError::MessageConsumptionFatal(_)) => {
-                    tracing::warn!(%error, "the Kafka client has failed");
+                    tracing::warn!(%error, "the Kafka client has failed, and will be replaced");
                     break;
                 }
                 Err(error) => self.report_if_transient(&error)?,
@@ -205,14 +205,15 @@ impl Poller {
                 topic = partition.topic,
                 partition = partition.number,
                 offset = message.offset(),
-                "the log was truncated; the group continues from here"
+                "the log of a Kafka partition was truncated; the consumer group continues from \
+                 this offset"
             );
         }
         if tracked.place.begins_segment() {
             let position = lock(&tracked.segment).position();
             if let Err(error) = commit_offsets::commit_and_wait(&self.client, &partition, position)
             {
-                tracing::warn!(%error, "the offset was not committed");
+                tracing::warn!(%error, "could not commit the starting offset of a Kafka partition");
             }
         }
 
@@ -240,7 +241,7 @@ impl Poller {
         if must_pause || self.is_paused {
             self.is_paused = must_pause;
             if let Err(error) = self.pause_or_resume() {
-                tracing::warn!(%error, "partitions were not paused or resumed");
+                tracing::warn!(%error, "could not pause or resume the assigned Kafka partitions");
             }
         }
     }

@@ -40,18 +40,21 @@ const METADATA_TIMEOUT: Duration = Duration::from_secs(3);
 /// The syslog level of errors, as the setting `log_level` takes it.
 const SYSLOG_ERROR: &str = "3";
 
-/// Topics of Kafka, consumed as a member of a group. Records of one key are processed in order.
+/// A source of messages that reads Kafka topics as a member of a consumer group. Records that have
+/// the same key are processed in order.
 ///
-/// After a crash or a rebalance, Kafka redelivers a partition from its first unfinished message.
-/// The inbox skips the later messages that were already processed, as long as no message has waited
-/// for longer than the inbox's retention.
+/// After a crash or a rebalance, Kafka delivers the records of a partition again, starting with the
+/// first one that was not finished. The inbox skips the later records that were already processed.
+/// This holds as long as no record has waited for longer than the inbox's retention period.
 ///
-/// The group's position in a partition is committed before its first record is processed. So
-/// `auto.offset.reset = latest` applies once, and a restart skips nothing.
+/// The source commits the group's offset in each Kafka partition before it processes the first
+/// record of that partition. The setting `auto.offset.reset = latest` therefore takes effect only
+/// once, and a restart skips no records.
 ///
 /// # Examples
-/// TLS and SCRAM need the feature `kafka-tls`. For Kerberos or OIDC, enable `gssapi` or `curl` of
-/// `rdkafka` 0.39 in your own dependencies.
+/// For TLS and SCRAM, enable the feature `kafka-tls` of inboxd. For Kerberos or OIDC, add `rdkafka`
+/// 0.39 to your own dependencies, and enable its feature `gssapi` (for Kerberos) or `curl` (for
+/// OIDC).
 /// ```
 /// # let password = "";
 /// let settings = [
@@ -80,12 +83,16 @@ struct Clients {
 }
 
 impl KafkaSource {
-    /// Creates a source for existing topics. Messages that cannot be processed go to
-    /// `dead_letter_topic`, which must exist as well.
+    /// Creates a source that reads `topics`, and moves messages that cannot be processed to
+    /// `dead_letter_topic`. All of these topics must already exist.
     ///
-    /// The settings are those of librdkafka. `bootstrap.servers` and `group.id` are required. A new
-    /// group begins with the earliest message, unless `auto.offset.reset` is set. Do not take the
-    /// settings from `ClientConfig::config_map`, which hides passwords.
+    /// `settings` are pairs of a librdkafka setting's name and its value. `bootstrap.servers` and
+    /// `group.id` are required. A new consumer group starts at the earliest record, unless you set
+    /// `auto.offset.reset`. Do not take the settings from `ClientConfig::config_map`, because that
+    /// method hides the values of passwords.
+    ///
+    /// This function does not connect to Kafka. An invalid setting or a missing topic is reported
+    /// as an error by [`Consumer::run`](super::Consumer::run).
     pub fn new(
         settings: impl IntoIterator<Item = (impl Into<String>, impl Into<String>)>,
         topics: impl IntoIterator<Item = impl Into<String>>,
@@ -117,14 +124,18 @@ impl KafkaSource {
     fn check_settings(&self) -> Result<(), BoxError> {
         let topic = self.dead_letter_topic.to_string();
         if self.topics.contains(&topic) {
-            return Err(format!("dead letters need another topic than {topic:?}").into());
+            return Err(format!(
+                "the dead-letter topic {topic:?} is also one of the topics to consume; use a \
+                 separate topic for dead letters"
+            )
+            .into());
         }
         if self.topics.is_empty() {
-            return Err("the list of topics is empty".into());
+            return Err("the list of topics that was given to KafkaSource::new is empty".into());
         }
         for required in ["bootstrap.servers", "group.id"] {
             if self.config.get(required).is_none_or(str::is_empty) {
-                return Err(format!("the setting {required} is missing").into());
+                return Err(format!("the required Kafka setting {required} is missing").into());
             }
         }
         Ok(())
@@ -156,7 +167,7 @@ impl KafkaSource {
     }
 }
 
-/// Leaves out the settings, which may have a password.
+/// The output omits the librdkafka settings, because they can contain a password.
 impl fmt::Debug for KafkaSource {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("KafkaSource")
@@ -201,7 +212,7 @@ impl Source for KafkaSource {
     }
 
     async fn next(&mut self) -> Result<Option<Received<KafkaReceipt>>, SourceError> {
-        let clients = self.clients.as_mut().ok_or("not connected")?;
+        let clients = self.clients.as_mut().ok_or("not connected to Kafka")?;
         let record = clients.member.next().await?;
         let delivery = record::to_delivery(&record.message);
         let receipt = KafkaReceipt {
@@ -219,7 +230,10 @@ impl Source for KafkaSource {
     }
 }
 
-/// Acknowledges or dead-letters one Kafka record. An ack is ignored once its partition is revoked.
+/// The [`Receipt`] for one Kafka record, with which the record is acknowledged or copied to the
+/// dead-letter topic.
+///
+/// An acknowledgement is ignored once the record's partition has been revoked from this consumer.
 pub struct KafkaReceipt {
     record: Record,
     producer: FutureProducer,
@@ -237,7 +251,8 @@ impl fmt::Debug for KafkaReceipt {
 }
 
 impl Receipt for KafkaReceipt {
-    /// Only notes the offset. The polling thread commits it once all earlier ones are acked.
+    /// Marks the record as finished, without contacting Kafka. A background thread commits its
+    /// offset once all earlier records of the partition have been acknowledged too.
     async fn ack(self) -> Result<(), BoxError> {
         lock(&self.record.segment).acknowledge(self.record.message.offset());
         Ok(())
@@ -271,12 +286,14 @@ impl Receipt for KafkaReceipt {
 /// Describes a setting that librdkafka refuses, without its value, which may be a password.
 fn describe_refusal(error: KafkaError) -> String {
     let reason = match error {
-        KafkaError::ClientConfig(_, reason, key, _) => format!("the setting {key}: {reason}"),
+        KafkaError::ClientConfig(_, reason, key, _) => {
+            format!("invalid Kafka setting {key}: {reason}")
+        }
         error => error.to_string(),
     };
     let is_about_tls = reason.contains("SSL") || reason.contains("SASL");
     if is_about_tls && !cfg!(feature = "kafka-tls") {
-        return format!("{reason}; TLS and SCRAM need the feature `kafka-tls` of inboxd");
+        return format!("{reason}; to use TLS or SCRAM, enable the feature `kafka-tls` of inboxd");
     }
     reason
 }
@@ -297,7 +314,8 @@ fn check_topics_exist(client: &Weak<Client>, topics: &[String]) -> Result<(), So
             code,
             Code::UnknownTopicOrPartition | Code::InvalidTopic | Code::TopicAuthorizationFailed
         ) {
-            let reason = format!("the topic {topic:?} must exist and be accessible: {code}");
+            let reason =
+                format!("the Kafka topic {topic:?} does not exist or is not accessible: {code}");
             return Err(SourceError::permanent(reason));
         }
     }

@@ -24,18 +24,22 @@ use super::{
 };
 use crate::consumer::BoxError;
 
-/// A pull consumer of a JetStream stream.
+/// A source that receives the messages of a NATS JetStream stream through a pull consumer.
 ///
-/// The source marks its unacknowledged messages as in progress three times per `ack_wait`. It
-/// refuses a consumer with `max_deliver`, because each restart counts towards that limit.
+/// To prevent redeliveries, the source marks its unacknowledged messages as in progress three times
+/// in each `ack_wait` period. It refuses to use a JetStream consumer that has `max_deliver` set,
+/// because each restart of the process counts towards that limit.
 ///
-/// `async-nats` drops its connection at a header that is not UTF-8, and dies at one with a carriage
-/// return. The run then ends with an error. Whenever the source connects, it searches the
-/// unacknowledged messages for such a header, and names the sequence number of the one to remove.
+/// The `async-nats` client drops its connection when it receives a header that is not valid UTF-8,
+/// and stops working when it receives a header that contains a carriage return. In both cases,
+/// [`Consumer::run`](super::Consumer::run) returns an error. Each time that the source connects, it
+/// searches the unacknowledged messages for such a header. If it finds one, its error gives the
+/// sequence number of the message that you must remove.
 ///
 /// # Examples
-/// The stream, a durable consumer with the ack policy `explicit`, and a stream that takes the dead
-/// letters must exist. This creates them if they are missing.
+/// Three objects must already exist in NATS: the stream, a durable pull consumer with the ack
+/// policy `explicit`, and a stream that stores the dead letters. This example creates them if they
+/// are missing.
 /// ```no_run
 /// use inboxd::consumer::broker::NatsSource;
 /// use inboxd::consumer::broker::async_nats::{self, jetstream::{self, consumer::pull, stream}};
@@ -64,13 +68,15 @@ use crate::consumer::BoxError;
 /// ```
 ///
 /// # Order
-/// After a crash, JetStream delivers new messages before the unacknowledged ones. With
-/// [`ordered_by`](super::Consumer::ordered_by), the source first reads the messages that it has
-/// missed from the stream. That needs the deliver policy `all` or `by_start_sequence`, and the
-/// permission for `$JS.API.STREAM.MSG.GET`.
+/// After a crash, JetStream delivers new messages before it redelivers the unacknowledged ones. If
+/// you use [`ordered_by`](super::Consumer::ordered_by), the source restores the order by first
+/// reading the missed messages directly from the stream. For that, the JetStream consumer must have
+/// the deliver policy `all` or `by_start_sequence`, and the NATS user must have permission to use
+/// `$JS.API.STREAM.MSG.GET`.
 ///
-/// Several processes on one consumer keep the order too, but each then reads the other's messages.
-/// To share ordered work, give each process a consumer with subjects of its own.
+/// The order is also kept if several processes use the same JetStream consumer, but each process
+/// then reads the messages of the others too. To divide ordered work among processes, give each
+/// process its own JetStream consumer with its own subjects.
 pub struct NatsSource {
     context: jetstream::Context,
     stream: String,
@@ -97,8 +103,13 @@ struct Link {
 }
 
 impl NatsSource {
-    /// Creates a source for an existing JetStream consumer. Failed messages are published to
-    /// `dead_letter_subject`, which a stream must store and this consumer must not receive.
+    /// Creates a source for the existing JetStream consumer named `consumer`, on the stream named
+    /// `stream`.
+    ///
+    /// Dead letters are published to `dead_letter_subject`. That subject must contain no wildcard,
+    /// a stream must store it, and this JetStream consumer must not receive it. These conditions
+    /// are checked when the source connects, and [`Consumer::run`](super::Consumer::run) returns an
+    /// error if one of them is not met.
     pub fn new(
         context: jetstream::Context,
         stream: impl Into<String>,
@@ -169,7 +180,11 @@ impl NatsSource {
         };
 
         if is_missing {
-            let reason = format!("there is no stream {:?}; create it", self.stream);
+            let reason = format!(
+                "the JetStream stream {:?} does not exist; create it, or correct the name given to \
+                 NatsSource::new",
+                self.stream
+            );
             return Err(SourceError::permanent(reason));
         }
         Err(error.into())
@@ -181,18 +196,30 @@ impl NatsSource {
         let found = stream.consumer_info(name).await;
         let info = found.map_err(|error| match error.kind() {
             ConsumerInfoErrorKind::NotFound | ConsumerInfoErrorKind::InvalidName => {
-                SourceError::permanent(format!("the stream has no consumer {name:?}; create it"))
+                SourceError::permanent(format!(
+                    "the JetStream stream {:?} has no consumer {name:?}; create that consumer, or \
+                     correct the name given to NatsSource::new",
+                    self.stream
+                ))
             }
             // The request has failed, which may be temporary.
             _ => error.into(),
         })?;
 
         if info.config.ack_policy != AckPolicy::Explicit || info.config.deliver_subject.is_some() {
-            let reason = format!("{name:?} must be a pull consumer with the ack policy `explicit`");
+            let reason = format!(
+                "the JetStream consumer {name:?} must be a pull consumer with the ack policy \
+                 `explicit`"
+            );
             return Err(SourceError::permanent(reason));
         }
         if info.config.max_deliver > 0 {
-            let reason = format!("restarts would lose messages; remove max_deliver from {name:?}");
+            let reason = format!(
+                "the JetStream consumer {name:?} has max_deliver set to {}, which can lose \
+                 messages because each restart counts towards that limit; remove max_deliver from \
+                 the consumer",
+                info.config.max_deliver
+            );
             return Err(SourceError::permanent(reason));
         }
         Ok(stream.get_consumer(name).await?)
@@ -202,20 +229,25 @@ impl NatsSource {
     async fn check_dead_letter_subject(&self, config: &Config) -> Result<(), SourceError> {
         let subject = &self.dead_letter_subject;
         if !subjects::is_literal(subject) {
-            return Err(self.subject_error("must have no wildcard and no empty part"));
+            return Err(self.subject_error("must not contain a wildcard or an empty token"));
         }
 
         let found = self.context.stream_by_subject(subject).await;
         let stream = found.map_err(|error| match error.kind() {
-            GetStreamByNameErrorKind::NotFound | GetStreamByNameErrorKind::InvalidSubject => {
-                self.subject_error("belongs to no stream; correct it, or create a stream for it")
-            }
+            GetStreamByNameErrorKind::NotFound | GetStreamByNameErrorKind::InvalidSubject => self
+                .subject_error(
+                    "is not stored by any JetStream stream; correct the subject, or create a \
+                     stream for it",
+                ),
             // The request has failed, which may be temporary.
             _ => error.into(),
         })?;
 
         if stream == self.stream && subjects::consumer_receives(config, subject) {
-            return Err(self.subject_error("leads back to this consumer; choose another subject"));
+            return Err(self.subject_error(
+                "is one that this JetStream consumer receives, so it would receive its own dead \
+                 letters; choose another subject",
+            ));
         }
         Ok(())
     }
@@ -247,8 +279,9 @@ impl Source for NatsSource {
         }
         if pull::has_died(&self.context.client()) {
             return Err(SourceError::permanent(
-                "the NATS client has died or was closed. It dies at a header with a carriage \
-                 return; start again with a new client, which names such a message",
+                "the NATS client has stopped working or was closed. One possible cause is a \
+                 message header that contains a carriage return. Start the consumer again with a \
+                 new client; if there is such a message, the next error identifies it",
             ));
         }
 
@@ -258,7 +291,7 @@ impl Source for NatsSource {
     }
 
     async fn next(&mut self) -> Result<Option<Received<NatsReceipt>>, SourceError> {
-        let subscription = self.subscription.as_mut().ok_or("not connected")?;
+        let subscription = self.subscription.as_mut().ok_or("not connected to NATS")?;
         let fetched = match &mut subscription.order {
             Some(order) => order.next(&mut subscription.puller).await?,
             None => subscription.puller.next().await?,
@@ -266,7 +299,11 @@ impl Source for NatsSource {
 
         // Dead letters can loop back through a sourced stream, which the startup check misses.
         if fetched.message.subject.as_str() == self.dead_letter_subject {
-            let reason = "the consumer receives its own dead letters; choose another subject";
+            let reason = format!(
+                "the JetStream consumer {:?} receives its own dead letters on the subject {:?}; \
+                 choose another dead-letter subject",
+                self.consumer, self.dead_letter_subject
+            );
             return Err(SourceError::permanent(reason));
         }
 

@@ -30,7 +30,8 @@ impl Order {
             DeliverPolicy::ByStartSequence { start_sequence } => start_sequence.saturating_sub(1),
             // With other deliver policies, missed messages look like intentionally skipped ones.
             _ => {
-                let reason = "order needs the deliver policy `all` or `by_start_sequence`";
+                let reason = "Consumer::ordered_by requires a JetStream consumer with the deliver \
+                    policy `all` or `by_start_sequence`";
                 return Err(SourceError::permanent(reason));
             }
         };

@@ -60,7 +60,7 @@ impl Outstanding {
     /// Stops tracking a message, and sends its ack without waiting for a confirmation.
     pub(super) async fn ack(&self, consumer_sequence: u64) -> Result<(), BoxError> {
         let Some(message) = lock(&self.messages).remove(&consumer_sequence) else {
-            return Err("it is acknowledged already".into());
+            return Err("the message has already been acknowledged".into());
         };
         self.bytes.fetch_sub(message.bytes, Ordering::Relaxed);
         // Wake the puller only once a full request fits, so that it does not pull one at a time.

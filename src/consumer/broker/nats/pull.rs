@@ -85,7 +85,7 @@ impl Puller {
 
     /// Waits for the next message. Fails with the error that has ended the task, if there was one.
     pub(super) async fn next(&mut self) -> Result<Fetched, BoxError> {
-        self.messages.recv().await.ok_or("not connected")?
+        self.messages.recv().await.ok_or("not connected to NATS")?
     }
 
     /// Naks all unacknowledged messages. If that fails, NATS redelivers them after `ack_wait`.
@@ -139,14 +139,14 @@ impl Task {
         // The client reconnects silently, and deliveries may have been lost in between.
         let has_reconnected = count_connects(client) != self.connects_at_start;
         if has_reconnected || client.connection_state() != State::Connected {
-            return Err("the connection is lost".into());
+            return Err("the connection to the NATS server was lost".into());
         }
 
         let room = self.outstanding.wait_for_room().await;
         if room == 0 {
             // A dead client cannot acknowledge, so there would never be room for a request again.
             if has_died(client) {
-                return Err("the client has died".into());
+                return Err("the NATS client has stopped working or was closed".into());
             }
             return Ok(());
         }
@@ -183,7 +183,10 @@ impl Task {
         let mut received = 0;
         while received < requested {
             let Ok(Some(message)) = timeout(PULL_TIMEOUT, self.subscriber.next()).await else {
-                return Err("the server does not answer".into());
+                let reason = format!(
+                    "the NATS server did not respond to a pull request within {PULL_TIMEOUT:?}"
+                );
+                return Err(reason.into());
             };
             if let Some(reply) = message.reply.clone() {
                 self.track_and_forward(message, reply)?;
@@ -201,7 +204,9 @@ impl Task {
                 "Message Size Exceeds MaxBytes" if received > 0 => break,
                 // Since NATS 2.10, this follows the last message of the previous request.
                 "Batch Completed" => {}
-                reason => return Err(format!("the server has ended a request: {reason}").into()),
+                reason => {
+                    return Err(format!("the NATS server ended a pull request: {reason}").into());
+                }
             }
         }
         Ok(())
@@ -221,7 +226,7 @@ impl Task {
         let consumer_sequence = info.consumer_sequence;
         // A consumer's sequence numbers only grow, even for redeliveries.
         if consumer_sequence <= self.latest_consumer_sequence {
-            return Err("the consumer was reset or created again".into());
+            return Err("the JetStream consumer was reset or recreated".into());
         }
         self.latest_consumer_sequence = consumer_sequence;
         self.outstanding

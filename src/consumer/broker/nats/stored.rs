@@ -118,8 +118,9 @@ impl StoredMessages {
 
         let stream = &self.stream;
         Err(SourceError::permanent(format!(
-            "message {sequence} of the stream {stream:?} cannot be parsed, as when a header is not \
-             UTF-8 or has a carriage return; remove it with `nats stream rmm {stream} {sequence}`"
+            "the NATS client cannot parse message {sequence} of the stream {stream:?}, for example \
+             because a header is not valid UTF-8 or contains a carriage return; remove the message \
+             with `nats stream rmm {stream} {sequence}`"
         )))
     }
 }

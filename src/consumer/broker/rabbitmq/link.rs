@@ -38,11 +38,19 @@ impl Address {
     /// Fails if no connection could ever work.
     pub(super) fn check(&self) -> Result<(), BoxError> {
         if self.queue == self.dead_letter_queue {
-            return Err(format!("dead letters need another queue than {:?}", self.queue).into());
+            return Err(format!(
+                "the dead-letter queue {:?} is also the queue to consume; use a separate queue \
+                 for dead letters",
+                self.queue
+            )
+            .into());
         }
         // Discard the URI parser's error, because it may quote the password.
         if self.uri.parse::<AMQPUri>().is_err() {
-            return Err("the URI is not valid; write amqp://user:password@host:5672/%2f".into());
+            return Err(
+                "the RabbitMQ URI is not valid; use the form amqp://user:password@host:5672/%2f"
+                    .into(),
+            );
         }
         // AMQP limits the name of a queue to 255 bytes.
         ShortString::try_new(&self.queue)?;
@@ -141,9 +149,11 @@ impl Link {
 
         match confirmation {
             Confirmation::Ack(None) => Ok(()),
-            Confirmation::Ack(Some(_returned)) => Err(format!("there is no queue {queue}").into()),
+            Confirmation::Ack(Some(_returned)) => {
+                Err(format!("the RabbitMQ queue {queue:?} does not exist").into())
+            }
             Confirmation::Nack(_) | Confirmation::NotRequested => {
-                Err("the broker did not store the message".into())
+                Err("RabbitMQ did not confirm that it has stored the message".into())
             }
         }
     }

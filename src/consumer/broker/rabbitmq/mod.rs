@@ -34,35 +34,48 @@ const ACCESS_REFUSED: u16 = 403;
 const NOT_FOUND: u16 = 404;
 const NOT_ALLOWED: u16 = 530;
 
-/// A queue of RabbitMQ. Declare and bind it yourself, as `examples/rabbitmq.rs` does with `lapin`.
+/// A source of messages that reads a RabbitMQ queue.
 ///
-/// Handlers see numbers in headers as text, and nested headers under names such as
-/// `x-death.0.queue`. The properties `content-type`, `content-encoding`, `correlation-id`,
-/// `reply-to`, `type` and `app-id` appear as headers too.
+/// You must declare and bind the queue yourself. `examples/rabbitmq.rs` shows how to declare queues
+/// with `lapin`.
 ///
-/// A dead letter is always persistent. It keeps all properties and headers of its message, except
-/// the properties `expiration` and `user-id`, and the headers `CC`, `BCC` and `x-delivery-count`.
+/// A handler receives numeric header values as text. Nested headers are flattened, and get names
+/// such as `x-death.0.queue`. The message properties `content-type`, `content-encoding`,
+/// `correlation-id`, `reply-to`, `type` and `app-id` also appear as headers.
+///
+/// A dead letter, which is the copy of a message in the dead-letter queue, is always persistent. It
+/// keeps all properties and headers of the original message, except for the properties `expiration`
+/// and `user-id`, and the headers `CC`, `BCC` and `x-delivery-count`.
 ///
 /// # The delivery limit
-/// A restart, or a message that is unacknowledged for 30 minutes, returns all prefetched messages.
-/// A quorum queue of RabbitMQ 4 drops a message that has returned 20 times. To prevent that:
+/// By default, a quorum queue in RabbitMQ 4 drops a message that has been returned to the queue 20
+/// times. All messages that the consumer has prefetched are returned when the consumer restarts, or
+/// when one message remains unacknowledged for 30 minutes. The library keeps messages below the
+/// limit of 20 as follows:
 ///
-/// 1. After 5 returns, messages are fetched one at a time, so a crash can be traced to one.
-/// 2. One of those that has to wait is copied to the back of the queue, which resets its count.
-/// 3. After 15 returns, a message is dead-lettered, because it may crash the process.
+/// 1. Messages that have been returned at least 5 times are fetched one at a time, so that a crash
+///    can be attributed to a single message.
+/// 2. If such a message has to wait for a retry, it is copied to the back of the queue, which
+///    resets its delivery count.
+/// 3. A message that has been returned 15 times is moved to the dead-letter queue, because it may
+///    be crashing the process.
 ///
 /// # Order
-/// A message cannot move to the back and keep its [order](super::Consumer::ordered_by). So an
-/// ordered consumer needs a queue without a delivery limit, and refuses to start without
+/// Moving a message to the back of the queue would change the [order of
+/// messages](super::Consumer::ordered_by). A consumer that uses `ordered_by` therefore needs a
+/// queue without a delivery limit, and refuses to start unless you call
 /// [`RabbitSource::without_delivery_limit`]. Declare the queue with these arguments:
 ///
-/// | argument | why |
+/// | Argument | Purpose |
 /// | --- | --- |
-/// | `x-delivery-limit = -1` | restarts never drop a waiting message |
-/// | `x-single-active-consumer = true` | two processes never share a key, as in a deployment |
+/// | `x-delivery-limit = -1` | Restarts never cause a waiting message to be dropped. |
+/// | `x-single-active-consumer = true` | Only one process consumes, even during a deployment. |
 ///
-/// With an order the prefetch is constant, so only `with_prefetch` limits the memory. Lower it only
-/// while the queue is empty, because RabbitMQ reorders returned messages that are not all fetched.
+/// Without a single active consumer, two processes could work on the same ordering key at once.
+///
+/// With `ordered_by`, the number of prefetched messages is not adjusted to their size, so only
+/// `with_prefetch` limits memory use. Lower that setting only while the queue is empty, because
+/// RabbitMQ reorders returned messages if the consumer does not fetch all of them again.
 pub struct RabbitSource {
     address: Address,
     delivery_limit: Option<u32>,
@@ -76,8 +89,13 @@ struct Subscription {
 }
 
 impl RabbitSource {
-    /// An existing queue of the broker at `uri`, such as `amqp://user:password@host:5672/%2f`.
-    /// Messages that cannot be processed go to `dead_letter_queue`, which must exist as well.
+    /// Creates a source that reads `queue`, and moves messages that cannot be processed to
+    /// `dead_letter_queue`. Both queues must already exist.
+    ///
+    /// `uri` is the address of the broker, such as `amqp://user:password@host:5672/%2f`.
+    ///
+    /// This function does not connect to RabbitMQ. An invalid URI or a missing queue is reported as
+    /// an error by [`Consumer::run`](super::Consumer::run).
     pub fn new(
         uri: impl Into<String>,
         queue: impl Into<String>,
@@ -97,27 +115,37 @@ impl RabbitSource {
         }
     }
 
-    /// Sets a client certificate, or further authorities to trust, for an `amqps://` URI.
+    /// Sets the TLS configuration for an `amqps://` URI: a client certificate, or additional
+    /// certificate authorities to trust.
     #[must_use]
     pub fn with_tls(mut self, tls: OwnedTLSConfig) -> Self {
         self.address.tls = tls;
         self
     }
 
-    /// States the queue's `delivery-limit` if it is not 20, because AMQP has no way to read it.
+    /// Tells the library the queue's `delivery-limit`, which is the number of times that a message
+    /// can be returned to the queue. The default is 20.
+    ///
+    /// Call this method if the queue has a different limit, because AMQP provides no way to read
+    /// the limit. It does not change the queue. A value below 4 is treated as 4.
     #[must_use]
     pub fn with_delivery_limit(mut self, limit: u32) -> Self {
         self.delivery_limit = Some(limit.max(MIN_DELIVERY_LIMIT));
         self
     }
 
-    /// States that the queue has no delivery limit, which an [order](#order) requires. That is true
-    /// of a classic queue, and of a quorum queue with `x-delivery-limit = -1` for which no policy
-    /// sets a limit. On RabbitMQ 3, a quorum queue has no limit unless one is set.
+    /// Tells the library that the queue has no delivery limit. This is required for [processing
+    /// messages in order](#order).
     ///
-    /// **AMQP has no way to check this. If the queue has a limit, restarts can lose messages.**
+    /// A classic queue has no delivery limit. A quorum queue has none if it was declared with
+    /// `x-delivery-limit = -1` and no policy sets a limit. In RabbitMQ 3, a quorum queue has no
+    /// limit unless you set one.
     ///
-    /// Nothing sets a message aside that [crashes the process](super#a-message-that-crashes).
+    /// **The library cannot verify this through AMQP. If the queue does have a limit, restarts of
+    /// the consumer can lose messages.**
+    ///
+    /// Without a delivery limit, a message that [crashes the process](super#a-message-that-crashes)
+    /// is never moved to the dead-letter queue automatically.
     #[must_use]
     pub fn without_delivery_limit(mut self) -> Self {
         self.delivery_limit = None;
@@ -128,8 +156,9 @@ impl RabbitSource {
     fn check_queue_allows_order(&self, demand: Demand) -> Result<(), SourceError> {
         if demand.is_ordered && self.delivery_limit.is_some() {
             return Err(SourceError::permanent(format!(
-                "ordered_by needs a queue without a delivery limit, or restarts would lose the \
-                 messages that wait. Declare {:?} with x-delivery-limit = -1, and state that with \
+                "ordered_by needs a queue without a delivery limit, because restarts of the \
+                 consumer could otherwise make RabbitMQ drop waiting messages; declare the queue \
+                 {:?} with x-delivery-limit = -1, and then call \
                  RabbitSource::without_delivery_limit",
                 self.address.queue
             )));
@@ -189,9 +218,12 @@ impl RabbitSource {
     /// Waits for the next message that the broker has not taken back already.
     async fn receive(&mut self) -> Result<(AmqpMessage, Arc<Link>), SourceError> {
         loop {
-            let subscription = self.subscription.as_mut().ok_or("not connected")?;
+            let subscription = self
+                .subscription
+                .as_mut()
+                .ok_or("not connected to RabbitMQ")?;
             let next = subscription.messages.next().await;
-            match next.ok_or("the queue was closed")? {
+            match next.ok_or("the subscription to the RabbitMQ queue has ended")? {
                 Ok(message) if subscription.link.is_connected() => {
                     return Ok((message, Arc::clone(&subscription.link)));
                 }
@@ -211,8 +243,9 @@ impl RabbitSource {
             self.prefetch.record_parse_failure();
             if self.prefetch.is_unparsable_message_first() {
                 return SourceError::permanent(format!(
-                    "the first message of the queue {:?} cannot be parsed, as when a property is \
-                     not UTF-8; inspect and reject it on the management page",
+                    "the first message of the queue {:?} cannot be parsed, for example because one \
+                     of its properties is not valid UTF-8; inspect and reject that message in \
+                     RabbitMQ's management UI",
                     self.address.queue
                 ));
             }
@@ -226,7 +259,7 @@ impl RabbitSource {
     }
 }
 
-/// Leaves out the URI, which has the password.
+/// The output omits the URI, because it contains the password.
 impl fmt::Debug for RabbitSource {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("RabbitSource")
@@ -307,7 +340,10 @@ fn is_permanent(error: &lapin::Error) -> bool {
     }
 }
 
-/// Acknowledges or dead-letters one RabbitMQ message. The ack uses the channel that delivered it.
+/// The [`Receipt`] for one RabbitMQ message, with which the message is acknowledged or copied to
+/// the dead-letter queue.
+///
+/// The acknowledgement is sent on the channel that delivered the message.
 #[derive(Debug)]
 pub struct RabbitReceipt {
     delivery_tag: u64,
@@ -335,10 +371,12 @@ impl Receipt for RabbitReceipt {
             .await
     }
 
-    /// A disconnect revokes a message, unless the window is 1.
+    /// Returns `true` if the connection that delivered the message has been lost, unless the
+    /// message was fetched on its own, with a prefetch count of 1.
     ///
-    /// With that window, the consumer keeps the message and reconnects only after finishing it.
-    /// So an outage does not raise its delivery count. The inbox skips the redelivery.
+    /// In that case, the consumer keeps the message, and reconnects only after it has finished with
+    /// the message. An outage therefore does not keep raising the message's delivery count. When
+    /// RabbitMQ delivers the message again, the inbox skips it as a duplicate.
     fn is_revoked(&self) -> bool {
         self.window > 1 && !self.link.is_connected()
     }
@@ -364,7 +402,11 @@ impl BackOfQueue for Requeue {
         Box::pin(async move {
             // The original could not be acknowledged, so each copy would be one more message.
             if !self.link.is_connected() {
-                return Err("the broker has taken the message back".into());
+                return Err(
+                    "the channel was closed, so RabbitMQ has already returned the message to the \
+                     queue"
+                        .into(),
+                );
             }
             let queue = &self.link.address.queue;
             let properties = properties::for_copy(&self.properties, headers);

@@ -89,7 +89,7 @@ fn detach_only_day_sql(parent: &Parent, day: &Relation) -> Sql {
     sql!(
         "alter table {table} detach partition {day};
 if exists (select from pg_inherits where inhparent = {oid}) then
-  raise 'somebody has attached a partition';
+  raise 'another session has attached a partition';
 end if",
         table = parent.name,
         day = day.name,

@@ -55,7 +55,10 @@ pub(super) async fn check_unique_keys(
         let columns = &key.columns;
         for rows in examples {
             findings.push(Finding::change(
-                format!("({columns}) must be unique, but several days have {rows}"),
+                format!(
+                    "({columns}) must be unique in the ordinary table, but several partitions have \
+                     the value {rows}"
+                ),
                 "Delete or change all but one of these rows",
             ));
         }
@@ -79,8 +82,11 @@ pub(super) async fn check_unvalidated_constraints(
         // Only a check has a condition that the rows can be tested against.
         let Some(condition) = condition else {
             findings.push(Finding::change(
-                format!("the constraint {name} is `not valid`, so it may refuse a moved row"),
-                "Validate it. Or drop it, and add it again after the undo",
+                format!(
+                    "the constraint {name} is `not valid`, so it may reject a row that the undo \
+                     moves"
+                ),
+                "Validate the constraint. Alternatively, drop it and add it again after the undo",
             ));
             continue;
         };
@@ -89,10 +95,13 @@ pub(super) async fn check_unvalidated_constraints(
         if broken > 0 {
             let rows = format::count(broken, "row");
             findings.push(Finding::change(
-                format!("the check {name} is `not valid`, and would refuse to move {rows}"),
                 format!(
-                    "Correct the rows where `not {condition}`. Or drop the check, and add it again \
-                     as `not valid` after the undo"
+                    "the check constraint {name} is `not valid`, and would reject {rows} that the \
+                     undo must move"
+                ),
+                format!(
+                    "Correct the rows where `not {condition}`. Alternatively, drop the constraint \
+                     and add it again as `not valid` after the undo"
                 ),
             ));
         }
@@ -136,7 +145,9 @@ pub(super) async fn explain_move_error(
     {
         let mut report = Report::default();
         report.add(clashes);
-        if let Err(clash) = report.require_ready("rows cannot be moved.") {
+        if let Err(clash) =
+            report.require_ready("the undo cannot move all rows into one partition.")
+        {
             return clash;
         }
     }

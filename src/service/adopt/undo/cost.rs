@@ -58,11 +58,12 @@ impl Moves {
         let space = format::bytes(self.bytes);
         vec![
             format!(
-                "{rows} must move into one partition. Expect that to take about {time}, and to \
-                 need up to {space} of disk space, and more than that of WAL."
+                "{rows} must be moved into one partition. Expect this to take about {time} and to \
+                 need up to {space} of disk space. The amount of WAL will be larger than that."
             ),
-            "Consumers go on, but inserts can be slower meanwhile. A worker that updates a row \
-             while it moves gets the error 40001, and must try again."
+            "Consumers can continue during the undo, but inserts can be slower. An update of a row \
+             that is being moved fails with a serialisation failure (SQLSTATE 40001), and must be \
+             retried."
                 .into(),
         ]
     }

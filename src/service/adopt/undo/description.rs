@@ -53,14 +53,14 @@ pub(super) enum Kind {
     Column,
     #[strum(to_string = "the default of")]
     Default,
-    #[strum(to_string = "the tuning of the column")]
+    #[strum(to_string = "the storage or statistics configuration of the column")]
     ColumnSettings,
     #[strum(to_string = "the sequence")]
     Sequence,
     /// Any constraint but a primary key or a unique constraint.
     #[strum(to_string = "the constraint")]
     Constraint,
-    #[strum(to_string = "the state of the constraint")]
+    #[strum(to_string = "the validation state of the constraint")]
     Validation,
     /// A unique index, with or without a constraint, that only a single table can have.
     #[strum(to_string = "the key")]
@@ -69,11 +69,11 @@ pub(super) enum Kind {
     KeyComment,
     #[strum(to_string = "the comment on the index")]
     KeyIndexComment,
-    #[strum(to_string = "the tuning of the key")]
+    #[strum(to_string = "the statistics target of the key")]
     KeyStatistics,
     #[strum(to_string = "the index")]
     Index,
-    #[strum(to_string = "the tuning of the index")]
+    #[strum(to_string = "the statistics target of the index")]
     IndexStatistics,
     #[strum(to_string = "the tablespace of the index")]
     IndexTablespace,
@@ -83,7 +83,7 @@ pub(super) enum Kind {
     IdentityIndex,
     #[strum(to_string = "the trigger")]
     Trigger,
-    #[strum(to_string = "the policy")]
+    #[strum(to_string = "the row-level security policy")]
     Policy,
     #[strum(to_string = "the rule")]
     Rule,
@@ -97,9 +97,9 @@ pub(super) enum Kind {
     /// A grant by another role than the owner.
     #[strum(to_string = "the grant to")]
     DelegatedGrant,
-    #[strum(to_string = "the restriction of the owner's right to")]
+    #[strum(to_string = "the revocation of the owner's privilege to")]
     RevokedPrivilege,
-    #[strum(to_string = "its place in the publication")]
+    #[strum(to_string = "the table's membership in the publication")]
     Publication,
     #[strum(to_string = "the comment on")]
     Comment,
@@ -402,7 +402,7 @@ mod tests {
             texts,
             [
                 "row-level security for the owner is lost: `forced`",
-                "the policy all is added: `to public`",
+                "the row-level security policy all is added: `to public`",
                 "the grant to orders is `insert` instead of `insert, select`",
             ]
         );

@@ -104,15 +104,16 @@ impl Expected {
             let keys = self.table.of_kind(Kind::Key);
             let names: Vec<&str> = keys.map(|key| key.name.as_str()).collect();
             notes.push(format!(
-                "No ordinary table was recorded, so it gets the keys of its days: {}.",
+                "inboxd has no record of an ordinary table from before this inbox, so the table \
+                 gets the keys that its partitions have: {}.",
                 names.join(", ")
             ));
         }
         if self.is_identity_uncertain {
             let identity = self.replica_identity();
             notes.push(format!(
-                "The table gets the replica identity `{identity}`. The inbox does not show whether \
-                 a migration has asked for another, so check that."
+                "The table gets the replica identity `{identity}`. inboxd cannot tell whether one \
+                 of your migrations has set a different one, so check that this is correct."
             ));
         }
         notes

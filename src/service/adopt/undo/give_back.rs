@@ -32,7 +32,7 @@ impl<'a> GiveBack<'a> {
         {
             return Ok(Self { undo, inbox, day });
         }
-        let message = format!("{} has changed during the undo", inbox.name());
+        let message = format!("{} was changed while the undo was running", inbox.name());
         Err(Error::new(ErrorKind::Refused, message))
     }
 
@@ -94,7 +94,8 @@ impl<'a> GiveBack<'a> {
         let actual: Description = serde_json::from_str(found).map_err(Error::bug)?;
 
         let mut text = format!(
-            "{} stays an inbox, because the ordinary table would have these differences:",
+            "{} is still an inbox, because the ordinary table would differ from the expected table \
+             in these ways:",
             self.inbox.name()
         );
         for difference in expected.table.differences(&actual) {
@@ -200,6 +201,9 @@ pub(super) async fn drop_guard(session: &mut Session, table: &Parent) {
     let drop = sql!(sql_file!("adopt/drop_guard"), name = Sql::json(&table.name));
     if let Err(error) = session.execute_as(&table.owner, vec![drop]).await {
         let cause = error.detail.unwrap_or(error.message);
-        tracing::warn!("the unused guard could not be dropped: {cause}. Run the undo again later");
+        tracing::warn!(
+            "the guard trigger's functions and other objects are no longer used, but could not be \
+             dropped: {cause}. Run the undo again later to drop them"
+        );
     }
 }

@@ -43,8 +43,9 @@ use crate::service::{
     run::{self, Context, record},
 };
 
-const PREPARED_STATEMENTS: &str = "The table loses the column inbox_day. A prepared `select *` or \
-    `returning *` then fails with 0A000 until it is prepared again, for example after a reconnect.";
+const PREPARED_STATEMENTS: &str = "The table loses the column inbox_day. A prepared statement with \
+    `select *` or `returning *` then fails with SQLSTATE 0A000 until it is prepared again, for \
+    example after the client reconnects.";
 
 /// An attempt to detach a day waits 2 seconds for the transactions that use the inbox.
 const DROP_RETRIES: usize = 9;
@@ -105,7 +106,8 @@ impl Undo {
         report.notes.extend(standby_note);
         report.notes.extend(target.expected.notes());
         report.notes.push(format!(
-            "The policy ends with the inbox. To adopt the table again, run {}.",
+            "The undo deletes the inbox's policy, which includes its retention period. To adopt \
+             the table again, run {}.",
             commands::adopt_again(self, &inbox)
         ));
         Ok(report)
@@ -136,7 +138,8 @@ impl Undo {
         }
         report.notes.extend(moves.notes());
         report.notes.push(format!(
-            "You can interrupt the undo. Then run it again, or end it with {}.",
+            "You can interrupt the undo. Afterwards, either run the same command to resume it, or \
+             cancel it with {}.",
             commands::cancel(self)
         ));
         Ok(())
@@ -200,9 +203,12 @@ impl Undo {
         let resume = commands::resume(self);
         let remedy = match error.kind {
             ErrorKind::TableDiffers => {
-                format!("Accept them with {}", resume.with("--accept-differences"))
+                format!(
+                    "Accept these differences with {}",
+                    resume.with("--accept-differences")
+                )
             }
-            _ => format!("Remove the cause and run {resume}"),
+            _ => format!("Fix the cause and resume the undo with {resume}"),
         };
         if error.kind == ErrorKind::Database {
             // The server's hint for a table that others depend on is `drop … cascade`, which
@@ -211,7 +217,8 @@ impl Undo {
         }
 
         let text = format!(
-            "{error}\nThe table still works. {remedy}, or go back to daily partitions with {}.",
+            "{error}\nThe undo is unfinished, but consumers can still use the table. {remedy}, or \
+             return to daily partitions with {}.",
             commands::cancel(self)
         );
         Error::new(error.kind, text)
@@ -221,7 +228,10 @@ impl Undo {
     pub(crate) async fn cancel(&self, session: &mut Session) -> Result<()> {
         if !advisory_locks::try_adoption_lock(session).await? {
             let message = "an undo or an adoption is running on this database";
-            return Err(Error::refused(message, "Stop it first, with Ctrl-C"));
+            return Err(Error::refused(
+                message,
+                "Stop that command first, with Ctrl-C",
+            ));
         }
         let inbox = self.lock_and_observe(session).await?;
         if !inbox.is_pinned() {
@@ -245,15 +255,21 @@ impl Undo {
         let mut inbox = self.lock_and_observe(session).await?;
         if Pin::choose(session, &inbox).await?.is_none() {
             advisory_locks::release_run_lock(session).await?;
-            progress("do a run first, to repair the guard or to create a day");
+            progress(
+                "perform a maintenance run first, to repair the guard trigger or to create a \
+                 partition",
+            );
             self.run_maintenance(session).await?;
             inbox = self.lock_and_observe(session).await?;
         }
 
         let Some(pin) = Pin::choose(session, &inbox).await? else {
             return Err(Error::refused(
-                format!("{} has a damaged guard, or no day for all rows", self.name),
-                "`inboxd status` shows the cause and its remedy",
+                format!(
+                    "{} has a damaged guard trigger, or has no partition that could take all rows",
+                    self.name
+                ),
+                "Run `inboxd status` to see the cause and how to fix it",
             ));
         };
         if !inbox.is_pinned() {
@@ -294,7 +310,7 @@ impl Undo {
             if day.stage == Stage::Attached {
                 move_rows::move_all_rows(session, &inbox, day, progress).await?;
             }
-            progress(&format!("drop the empty day {}", day.name));
+            progress(&format!("drop the empty partition {}", day.name));
             self.drop_empty_day(session, &inbox.parent, day).await?;
         }
     }

@@ -103,7 +103,8 @@ pub(super) async fn move_all_rows(
         }
         if mover.last_move.elapsed() > MAX_STANDSTILL {
             let message = format!(
-                "no row of {} could be moved for a minute. A transaction may have locked them",
+                "no row of {} could be moved for one minute. Another transaction may have locked \
+                 the remaining rows",
                 day.name
             );
             return Err(Error::new(ErrorKind::Refused, message));
@@ -168,12 +169,12 @@ impl<'a> Mover<'a> {
         Ok(())
     }
 
-    /// Returns an indented line such as `1200 rows moved, 43 % of inbox_2027_03_01 visited`.
+    /// Returns an indented line such as `1200 rows moved, 43% of inbox_2027_03_01 scanned`.
     fn progress_line(&self, leaf: &Leaf, position: Address) -> String {
         let rows = format::count(self.moved_rows, "row");
         let visited_pages = position.page.min(leaf.pages);
         let percent = u64::from(visited_pages) * 100 / u64::from(leaf.pages);
-        format!("  {rows} moved, {percent} % of {} visited", leaf.name)
+        format!("  {rows} moved, {percent}% of {} scanned", leaf.name)
     }
 
     /// Moves some rows between two addresses. Returns the address of the last row that it tried to

@@ -15,7 +15,7 @@ use crate::service::{
     postgres::{Pause, Role, Session, catalog, remedy_sql, sql, sql_file},
 };
 
-const CREATE_AGAIN: &str = "Remove that, and create it again after the undo";
+const CREATE_AGAIN: &str = "Drop the dependent object, and create it again after the undo";
 
 /// A row of `sql/catalog/day_dependents.sql`.
 #[derive(Deserialize)]
@@ -30,12 +30,13 @@ struct DayDependent {
 pub(super) fn check_can_be_undone(table: &Parent) -> Option<Finding> {
     match table.partition_by() {
         Some(PartitionBy::MessageId) => Some(Finding::refusal(
-            "it is partitioned by UUIDv7 ids, so it has its real key and needs no undo",
-            "`inboxd unmanage` ends its maintenance",
+            "the inbox is partitioned by UUIDv7 ids, so it still has its primary key and needs no \
+             undo",
+            "To stop inboxd from maintaining the table, run `inboxd unmanage`",
         )),
         Some(PartitionBy::InboxDay) if !table.is_managed() => Some(Finding::refusal(
-            "inboxd does not manage it",
-            "Run `inboxd adopt` for it first",
+            "inboxd does not manage this table",
+            "Run `inboxd adopt` for this table first",
         )),
         Some(PartitionBy::InboxDay) | None => refusals::check_owner(table),
     }
@@ -73,7 +74,9 @@ async fn check_create_privileges(session: &mut Session, inbox: &Inbox) -> Result
     for schema in [&table.name.schema, &inbox.object_names().prefix.schema] {
         if !catalog::may_create_in(session, &table.owner.name, schema).await? {
             let grant = remedy_sql::grant_create(schema, &table.owner.name);
-            let cause = format!("its owner may not create objects in the schema {schema}");
+            let cause = format!(
+                "the table's owner has no permission to create objects in the schema {schema}"
+            );
             findings.push(Finding::change(cause, format!("Run `{grant}`")));
         }
     }
@@ -83,8 +86,8 @@ async fn check_create_privileges(session: &mut Session, inbox: &Inbox) -> Result
 /// The finding for an inbox that has no day which could take all rows.
 pub(super) fn explain_missing_target() -> Finding {
     Finding::change(
-        "it has no day that could become the table",
-        "`inboxd status` shows the remedy",
+        "the inbox has no partition that could become the ordinary table",
+        "Run `inboxd status` to see how to fix this",
     )
 }
 
@@ -102,7 +105,10 @@ pub(super) async fn check_day_dependents(
     let mut findings = Vec::new();
     for dependent in dependents {
         if !target.keeps(&dependent.day) || dependent.uses_day_column {
-            let cause = format!("{} depends on the day {}", dependent.name, dependent.day);
+            let cause = format!(
+                "{} depends on the partition {}",
+                dependent.name, dependent.day
+            );
             findings.push(Finding::change(cause, CREATE_AGAIN));
         }
     }
@@ -122,16 +128,22 @@ pub(super) async fn check_differences(
     }
     for name in taken_names(session, inbox, target).await? {
         causes.push(format!(
-            "the key {name} cannot get its name back, because another table uses that name"
+            "the key {name} cannot get its original name back, because another table uses that name"
         ));
     }
 
     let mut findings = Vec::new();
     for cause in causes {
         findings.push(if undo.accepts_differences {
-            Finding::warning(cause, "You have accepted that with --accept-differences")
+            Finding::warning(
+                cause,
+                "You have accepted this difference with --accept-differences",
+            )
         } else {
-            Finding::change(cause, "Change that first, or add --accept-differences")
+            Finding::change(
+                cause,
+                "Resolve this difference first, or accept it with --accept-differences",
+            )
         });
     }
     Ok(findings)
@@ -197,17 +209,18 @@ pub(super) fn check_publications(source: &Source) -> Option<Finding> {
     let names = format::list(&source.publications);
     Some(Finding::change(
         format!("the publication {names} would send each moved row as a delete and an insert"),
-        "A subscriber copes with that, but change data capture may take it for a new message. \
-         Take the table out of the publication, or confirm with --accept-moves",
+        "A PostgreSQL subscriber handles this correctly, but a change data capture tool may \
+         mistake the insert for a new message. Remove the table from the publication, or accept \
+         this with --accept-moves",
     ))
 }
 
 /// Returns a finding if the object would keep the undo from dropping the inbox's parent table.
 fn check_dependent(Dependent { kind, name }: &Dependent) -> Option<Finding> {
     let cause = match kind {
-        DependentKind::IncomingForeignKey => format!("the foreign key {name} references it"),
-        DependentKind::View => format!("the view {name} depends on it"),
-        DependentKind::Rule | DependentKind::User => format!("{name} depends on it"),
+        DependentKind::IncomingForeignKey => format!("the foreign key {name} references the inbox"),
+        DependentKind::View => format!("the view {name} depends on the inbox"),
+        DependentKind::Rule | DependentKind::User => format!("{name} depends on the inbox"),
         // These stand in the way of an adoption only.
         DependentKind::PartialConstraint
         | DependentKind::PartitionTrigger
@@ -226,15 +239,19 @@ fn check_day_can_be_dropped(day: &Partition) -> Option<Finding> {
     match day.stage {
         Stage::Gone => None,
         // In any other stage, a hold stops the undo, and a day that inboxd is removing does not.
-        _ if day.is_held() => Some(finding("is on hold", "End the hold with `inboxd release`")),
+        _ if day.is_held() => Some(finding(
+            "has a retention hold",
+            "Release the hold with `inboxd release`",
+        )),
         _ if day.is_removing() => None,
         Stage::Detaching(_) | Stage::Detached(_) => Some(finding(
             "was detached by hand, so its messages would be lost",
-            "`inboxd status` shows how to attach it again, or how to accept the loss",
+            "Run `inboxd status` to see how to attach the partition again, or how to accept the \
+             loss",
         )),
         Stage::Attached if day.marker.is_none() => Some(finding(
-            "does not have inboxd's comment, so it would not be dropped",
-            "Give it the comment 'Managed by inboxd', or detach it",
+            "lacks the comment that marks it as managed by inboxd, so the undo would not drop it",
+            "Give the partition the comment 'Managed by inboxd', or detach it",
         )),
         Stage::Attached => None,
     }
@@ -244,7 +261,7 @@ fn explain_after_triggers(triggers: &[TableObject]) -> Finding {
     let names = refusals::list_names(triggers);
     Finding::change(
         format!("the trigger {names} would fire for each moved row"),
-        "Remove it for the time of the undo, or confirm with --accept-moves",
+        "Drop the trigger and create it again after the undo, or accept this with --accept-moves",
     )
 }
 
@@ -252,11 +269,14 @@ fn explain_forced_security(inbox: &Inbox) -> Finding {
     let table = inbox.name();
     let stop = sql!("alter table {table} no force row level security", table);
     Finding::change(
-        "forced row-level security would hide the rows that must move",
-        format!("Run `{stop}`, and force it again after the undo"),
+        "forced row-level security would hide the rows that the undo must move",
+        format!("Run `{stop}`, and force row-level security again after the undo"),
     )
 }
 
 fn explain_defect(defect: &Defect) -> Finding {
-    Finding::change(defect.to_string(), "`inboxd status` shows the remedy")
+    Finding::change(
+        defect.to_string(),
+        "Run `inboxd status` to see how to fix this",
+    )
 }

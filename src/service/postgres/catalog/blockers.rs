@@ -187,7 +187,7 @@ impl fmt::Display for Blocker {
             let gid = self.gid.as_deref().unwrap_or_default();
             write!(
                 f,
-                "The prepared transaction '{gid}' waits for its commit or rollback"
+                "The prepared transaction '{gid}' has been waiting for a commit or a rollback"
             )?;
         }
         if let Some(since) = self.since {

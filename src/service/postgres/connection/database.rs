@@ -155,7 +155,8 @@ impl Database {
         if session.backend.is_read_only && url.requires_writes {
             return Err(Error::new(
                 ErrorKind::Unreachable,
-                "the server is read-only",
+                "the server is read-only, but target_session_attrs requires one that accepts \
+                 writes",
             ));
         }
         Ok(session)

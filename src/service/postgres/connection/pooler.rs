@@ -32,8 +32,8 @@ pub(crate) async fn require_own_backend(
     let is_shared = matches!(other, Ok(Ok(other)) if other.pid == first.pid);
     if is_shared || query_backend(connection).await?.pid != first.pid {
         return Err(Error::refused(
-            "a pooler in transaction mode is not supported",
-            "Connect directly, or through a pooler in session mode",
+            "a connection pooler in transaction mode is not supported",
+            "Connect directly to PostgreSQL, or through a pooler in session mode",
         ));
     }
     Ok(())

@@ -150,8 +150,12 @@ impl Session {
     ) -> Result<T> {
         let inputs = [("table", table.oid.to_string())];
         let mut rows = self.read_catalog(file, &inputs).await?;
-        rows.pop()
-            .ok_or_else(|| Error::new(ErrorKind::Refused, format!("{} was dropped", table.name)))
+        rows.pop().ok_or_else(|| {
+            Error::new(
+                ErrorKind::Refused,
+                format!("the table {} was dropped", table.name),
+            )
+        })
     }
 
     /// Runs a one-row catalog query that takes longer to plan than to execute. The query is
@@ -227,7 +231,7 @@ impl Session {
             Script::new(role.clone(), Vec::new()).with_timeouts(LOCK_TIMEOUT, statement_timeout);
         let json = self.transact(&script, &[query], Returns::Value).await?;
         serde_json::from_str(json.as_deref().unwrap_or("null"))
-            .map_err(|error| Error::bug(format!("unexpected result: {error}")))
+            .map_err(|error| Error::bug(format!("a query returned an unexpected result: {error}")))
     }
 
     /// Runs statements in one transaction, with the role and the timeouts of `script`. Returns the
@@ -273,7 +277,7 @@ impl Session {
         let Some(mut connection) = self.connection.take() else {
             return Err(Error::new(
                 ErrorKind::Unreachable,
-                "the connection was lost",
+                "the connection to the database was lost",
             ));
         };
         let deadline = Deadline {

@@ -150,7 +150,7 @@ fn parse_hosts(names: Option<&str>, ports: Option<&str>) -> Result<Vec<Host>, St
         .map(parse_port)
         .collect::<Result<_, _>>()?;
     if ports.len() != 1 && ports.len() != names.len() {
-        return Err("give one port, or one for each host".into());
+        return Err("specify either a single port, or one port for each host".into());
     }
 
     let hosts = names
@@ -191,7 +191,7 @@ fn choose_tls(
     if root == Some("system") {
         return match mode {
             None | Some("verify-full") => Ok((PgSslMode::VerifyFull, None)),
-            Some(_) => Err("sslrootcert=system needs sslmode=verify-full".into()),
+            Some(_) => Err("sslrootcert=system requires sslmode=verify-full".into()),
         };
     }
 
@@ -206,15 +206,17 @@ fn choose_tls(
         ("allow" | "prefer", _) => PgSslMode::Prefer,
         ("require", None) => PgSslMode::Require,
         ("require" | "verify-ca" | "verify-full", Some(file)) if !file.exists() => {
-            return Err("the file of sslrootcert does not exist".into());
+            return Err("the root certificate file given in sslrootcert does not exist".into());
         }
         // As in libpq, `require` verifies the server if there is a root certificate.
         ("require" | "verify-ca", Some(_)) => PgSslMode::VerifyCa,
-        ("verify-ca", None) => return Err("sslmode=verify-ca needs sslrootcert".into()),
+        ("verify-ca", None) => {
+            return Err("sslmode=verify-ca requires a root certificate: set sslrootcert".into());
+        }
         ("verify-full", _) => PgSslMode::VerifyFull,
         _ => {
             return Err(
-                "sslmode is one of disable, allow, prefer, require, verify-ca, verify-full".into(),
+                "sslmode must be disable, allow, prefer, require, verify-ca or verify-full".into(),
             );
         }
     };

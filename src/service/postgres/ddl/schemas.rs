@@ -10,7 +10,7 @@ use crate::service::{
     postgres::{Role, Script, Session, sql, sql_file},
 };
 
-const CHOOSE_ANOTHER: &str = "Choose another one with --partition-schema";
+const CHOOSE_ANOTHER: &str = "Choose another schema for the partitions with --partition-schema";
 
 #[derive(Deserialize)]
 struct Privileges {
@@ -52,7 +52,9 @@ pub(crate) async fn create_sql(
     let role = match privileges.owner_may_use {
         Some(true) => return Ok(None),
         Some(false) => {
-            let message = format!("{owner} may not create objects in the schema {schema}");
+            let message = format!(
+                "the role {owner} has no permission to create objects in the schema {schema}"
+            );
             return Err(Error::refused(message, CHOOSE_ANOTHER));
         }
         None if privileges.owner_may_create => Role::Owner(owner.clone()),
@@ -60,7 +62,8 @@ pub(crate) async fn create_sql(
         None => {
             let name = privileges.database;
             let grant = sql!("grant create on database {name} to {owner}", name, owner);
-            let message = format!("{owner} may not create the schema {schema}");
+            let message =
+                format!("the role {owner} has no permission to create the schema {schema}");
             return Err(Error::refused(message, format!("Run `{grant}`")));
         }
     };
@@ -98,7 +101,11 @@ pub(crate) async fn choose(
         inbox.stored.policy.partition_schema = dedicated_schema_name(&inbox.name().schema);
     }
     if planned.contains(&inbox.object_names().prefix) {
-        let message = format!("another inbox has the same name as {}", inbox.name());
+        let message = format!(
+            "another inbox has the same table name as {}, so their partitions would have the same \
+             names",
+            inbox.name()
+        );
         return Err(Error::refused(message, CHOOSE_ANOTHER));
     }
     require_free_names(session, inbox).await
@@ -158,7 +165,7 @@ async fn require_free_names(session: &mut Session, inbox: &Inbox) -> Result<()> 
     let name = inbox.name();
     let schema = inbox.object_names().prefix.schema;
     let message =
-        format!("{other} already uses the names that {name} needs in the schema {schema}");
+        format!("{other} already uses the object names that {name} needs in the schema {schema}");
     Err(Error::refused(message, CHOOSE_ANOTHER))
 }
 

@@ -70,7 +70,7 @@ pub(crate) async fn build_next(session: &mut Session, inbox: &Inbox) -> Result<(
 
     // The filter is in use already, so a failure here must not make the step fail.
     if let Err(error) = count_missing_buckets(session, &mut guard, &table).await {
-        tracing::debug!(%error, %table, "could not read the new filter");
+        tracing::debug!(%error, %table, "could not read the new duplicate filter");
     }
     Ok(())
 }
@@ -103,7 +103,9 @@ fn plan_first_of(
 ) -> Result<NextFilter> {
     match pending {
         [first, later @ ..] => Ok(planner.next(base, *first, later)),
-        [] => Err(Error::bug("the build of a filter has no step")),
+        [] => Err(Error::bug(
+            "the build of a duplicate filter has no step to perform",
+        )),
     }
 }
 

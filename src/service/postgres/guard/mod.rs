@@ -168,5 +168,8 @@ pub(super) fn report_bypass_sql(names: &ObjectNames) -> Sql {
 }
 
 fn missing_guard_error() -> Error {
-    Error::refused(GuardDefect::Triggers.to_string(), "Run `inboxd run`")
+    Error::refused(
+        GuardDefect::Triggers.to_string(),
+        "Run `inboxd run` to repair the guard trigger",
+    )
 }

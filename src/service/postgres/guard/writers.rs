@@ -85,7 +85,8 @@ async fn wait_while(
         }
         if Instant::now() > deadline {
             let message = "a transaction that uses the inbox is still open";
-            return Err(Error::new(ErrorKind::Busy, message).with_hint("The next run tries again"));
+            return Err(Error::new(ErrorKind::Busy, message)
+                .with_hint("The next maintenance run will try again"));
         }
         sleep(POLL_INTERVAL).await;
     }

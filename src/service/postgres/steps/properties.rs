@@ -18,7 +18,7 @@ pub(crate) struct Properties {
 pub(crate) enum History {
     /// The step gets no event, and appears only in its run's list of steps.
     Routine,
-    /// The run's event lists the step's table after this verb: `Run 7: created inbox_2027_03_09`.
+    /// The run's event lists the step's table after this verb, as in `created inbox_2027_03_09`.
     Summary(&'static str),
     /// The step gets its own warning event, because somebody had damaged the inbox.
     Repair,

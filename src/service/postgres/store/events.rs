@@ -22,13 +22,13 @@ pub(crate) struct Event {
     pub(crate) at: DateTime<Utc>,
     pub(crate) kind: EventKind,
     pub(crate) level: Level,
-    /// The inboxes concerned. Empty if the event is about the whole database.
+    /// The inboxes that the event concerns. Empty if the event is about the whole database.
     #[schema(value_type = Vec<String>)]
     pub(crate) inboxes: Vec<QualifiedName>,
     /// A one-line summary of the event.
     pub(crate) description: String,
     pub(crate) detail: Option<String>,
-    /// The author of the event: a person, the name of an API token, or `inboxd`.
+    /// Who caused the event: a person, the name of an API token, or `inboxd`.
     pub(crate) actor: String,
     /// The reason that the actor gave.
     pub(crate) reason: Option<String>,
@@ -43,9 +43,9 @@ pub(crate) enum EventKind {
     ProblemBegan,
     ProblemEnded,
     Repair,
-    /// The end of a period in which messages may have been processed twice.
+    /// The end of a deduplication gap: a period in which messages may have been processed twice.
     Exposure,
-    /// The number of doubled messages that a run has found after an exposure.
+    /// The number of messages that were processed twice, as counted after a deduplication gap.
     Count,
     Run,
     Policy,

@@ -58,7 +58,7 @@ pub(crate) fn unless_disk_is_full_sql(record: Sql) -> Sql {
 
 fn not_initialized(message: &str) -> Error {
     Error::new(ErrorKind::NotInitialized, message).with_hint(
-        "Run `inboxd init` on this database. To make an inbox of a table that you have, begin \
+        "Run `inboxd init` on this database. To convert an existing table into an inbox, begin \
          with `inboxd adopt --dry-run`",
     )
 }

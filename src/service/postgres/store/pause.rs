@@ -6,7 +6,7 @@ use utoipa::ToSchema;
 
 use crate::service::postgres::{Sql, advisory_locks::PAUSE_LOCK, sql};
 
-/// A pause of the maintenance.
+/// A period during which maintenance is paused.
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize, Serialize, ToSchema)]
 pub(crate) struct Pause {
     /// The time at which maintenance resumes automatically.

@@ -15,20 +15,20 @@ const COLUMNS: &str = "id, started_at, finished_at, steps, error, case
     when error is not null then 'failed' when finished_at is null then 'running' else 'finished'
   end as state";
 
-/// A run of the maintenance.
+/// A maintenance run: one execution of all the maintenance that is due.
 #[derive(Debug, Clone, Default, Deserialize, Serialize, ToSchema)]
 pub(crate) struct RunRecord {
     pub(crate) id: i64,
-    /// `running`, `finished` or `failed`. A run that was killed stays `running`. A run has finished
-    /// even if some of its steps have failed.
+    /// `running`, `finished` or `failed`. A run whose process was killed stays `running`. A run
+    /// counts as `finished` even if some of its steps have failed.
     pub(crate) state: String,
     pub(crate) started_at: DateTime<Utc>,
-    /// When the run ended. `None` while it is running, or if it was killed.
+    /// When the run ended. It is null while the run is in progress, or if its process was killed.
     pub(crate) finished_at: Option<DateTime<Utc>>,
     /// The steps, each with its outcome.
     #[schema(value_type = Vec<Object>)]
     pub(crate) steps: Vec<StepRecord>,
-    /// The error that ended the run early, or that kept it from writing some of its records.
+    /// The error that ended the run early, or that prevented it from writing some of its records.
     #[schema(value_type = Option<Object>)]
     pub(crate) error: Option<Error>,
 }

@@ -60,16 +60,18 @@ impl ControlSchema {
             .is_some_and(|version| version > latest_version());
         if is_newer {
             return Err(Error::refused(
-                "a newer inboxd has upgraded this database",
-                "Use the newest version",
+                "a newer version of inboxd has upgraded this database",
+                "Use the newest version of inboxd",
             ));
         }
         // The remedy needs a repair, because a filter in another format would miss duplicates.
         if self.is_marked && self.version.is_none() {
             return Err(Error::refused(
-                "the schema inboxd is that of an earlier version, and cannot be upgraded",
-                "Stop that version. Then run `drop schema inboxd cascade` and `inboxd repair`. \
-                 This deletes the history, but no message, policy or hold",
+                "the schema inboxd was created by an earlier version of inboxd, and cannot be \
+                 upgraded",
+                "Stop the earlier version. Then run `drop schema inboxd cascade` and \
+                 `inboxd repair`. This deletes inboxd's history, but no messages, policies or \
+                 retention holds",
             ));
         }
         // A restore adds the keys last. A row or an object of ours would make the rest of it fail.
@@ -77,7 +79,7 @@ impl ControlSchema {
         if is_being_restored {
             return Err(Error::refused(
                 "the database is being restored: the schema inboxd has no primary keys yet",
-                "Let the restore finish",
+                "Wait for the restore to finish",
             ));
         }
         Ok(())

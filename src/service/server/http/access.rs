@@ -30,7 +30,7 @@ use crate::service::{
 const CHALLENGES: [(HeaderName, &str); 2] = [
     (
         header::WWW_AUTHENTICATE,
-        "Basic realm=\"inboxd: the password is a token\"",
+        "Basic realm=\"inboxd: enter a token as the password\"",
     ),
     (header::WWW_AUTHENTICATE, "Bearer realm=\"inboxd\""),
 ];
@@ -77,7 +77,7 @@ fn authorize(
     if is_change && !is_same_origin(headers) {
         return Err(ApiError::forbidden(
             "other-origin",
-            "Another web site sent this request",
+            "This request came from another website, so it is not allowed to make changes",
         ));
     }
 
@@ -87,7 +87,8 @@ fn authorize(
         }
         return Err(ApiError::forbidden(
             "no-tokens",
-            "Set INBOXD_READ_TOKEN or INBOXD_ADMIN_TOKEN for access from elsewhere",
+            "No access token is configured, so inboxd accepts only direct requests from localhost. \
+             To allow remote access, set INBOXD_READ_TOKEN or INBOXD_ADMIN_TOKEN",
         ));
     }
 
@@ -96,11 +97,14 @@ fn authorize(
         return Err(ApiError::new(
             StatusCode::UNAUTHORIZED,
             "unauthorized",
-            "Send a token as `Authorization: Bearer …`",
+            "The access token is missing or invalid. Send a token as `Authorization: Bearer …`",
         ));
     };
     if is_change && !token.may_change {
-        return Err(ApiError::forbidden("read-only", "This token may only read"));
+        return Err(ApiError::forbidden(
+            "read-only",
+            "This token is read-only. To make changes, use an admin token",
+        ));
     }
     Ok(token.name.clone())
 }

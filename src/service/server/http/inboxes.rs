@@ -30,23 +30,23 @@ pub(super) struct Reason {
     reason: String,
 }
 
-/// Returns the latest health check: the overall status, the problems and all inboxes.
+/// Returns the result of the latest health check: the health status, problems and inboxes.
 #[utoipa::path(get, path = "/v1/status", responses((status = 200, body = Snapshot)))]
 pub(super) async fn status(database: Authorized) -> ApiResult<Json<Arc<Snapshot>>> {
     Ok(Json(database.snapshot().await?))
 }
 
-/// The state of all databases.
+/// The health status of all databases.
 #[derive(Serialize, ToSchema)]
 pub(super) struct StatusOfAll {
-    /// The worst status of any database.
+    /// The worst health status of any database.
     status: Status,
-    /// The latest health check of each database, by its name.
+    /// The result of the latest health check of each database, keyed by database name.
     #[schema(value_type = BTreeMap<String, Snapshot>)]
     databases: BTreeMap<String, Arc<Snapshot>>,
 }
 
-/// Returns the latest health check of each database.
+/// Returns the result of the latest health check of each database.
 #[utoipa::path(get, path = "/v1/status", responses((status = 200, body = StatusOfAll)))]
 pub(super) async fn status_of_all(
     Extension(databases): Extension<Databases>,
@@ -69,7 +69,7 @@ pub(super) async fn list(database: Authorized) -> ApiResult<Json<Items<InboxView
     Ok(Json(Items { items }))
 }
 
-/// Returns one inbox with its health, settings and partitions.
+/// Returns one inbox with its health status, settings and partitions.
 #[utoipa::path(
     get, path = "/v1/inboxes/{name}", params(("name" = String, Path)),
     responses((status = 200, body = InboxView))
@@ -81,7 +81,9 @@ pub(super) async fn read(
     let snapshot = database.snapshot().await?;
     match snapshot.inboxes.iter().find(|inbox| inbox.name == name) {
         Some(inbox) => Ok(Json(inbox.clone())),
-        None => Err(ApiError::not_found(format!("There is no inbox {name}"))),
+        None => Err(ApiError::not_found(format!(
+            "There is no inbox named {name}"
+        ))),
     }
 }
 
@@ -100,7 +102,7 @@ pub(super) async fn partitions(
     }))
 }
 
-/// Puts a day's partition on hold, so that it is not removed when it expires.
+/// Places a retention hold on a day's partition, so that it is not removed when it expires.
 #[utoipa::path(
     put, path = "/v1/inboxes/{name}/partitions/{day}/hold",
     params(("name" = String, Path), ("day" = String, Path)),
@@ -118,7 +120,7 @@ pub(super) async fn hold_day(
     Ok(Json(body))
 }
 
-/// Releases the hold on a day's partition, so that it is removed when it expires.
+/// Releases the retention hold on a day's partition, so that it can be removed after it expires.
 #[utoipa::path(
     delete, path = "/v1/inboxes/{name}/partitions/{day}/hold",
     params(("name" = String, Path), ("day" = String, Path), ReasonQuery), responses((status = 204))
@@ -153,7 +155,7 @@ pub(super) async fn acknowledge_day(
     Ok(StatusCode::NO_CONTENT)
 }
 
-/// Ends the warning about doubled messages, or about a count of them that has failed.
+/// Clears the warning that messages were processed twice, or that they could not be counted.
 #[utoipa::path(
     post, path = "/v1/inboxes/{name}/doubled/acknowledge", params(("name" = String, Path)),
     request_body = Reason, responses((status = 204))
@@ -170,7 +172,7 @@ pub(super) async fn acknowledge_doubled(
     Ok(StatusCode::NO_CONTENT)
 }
 
-/// Ends the warning that a change of the policy lets more data go.
+/// Clears the warning that a change of the inbox's policy allows more data to be removed.
 #[utoipa::path(
     post, path = "/v1/inboxes/{name}/policy/acknowledge", params(("name" = String, Path)),
     request_body = Reason, responses((status = 204))
@@ -187,7 +189,7 @@ pub(super) async fn acknowledge_policy(
     Ok(StatusCode::NO_CONTENT)
 }
 
-/// Ends the warning about a publication, by confirming that its readers ignore the inbox.
+/// Clears the warning about a publication, by confirming that its subscribers ignore the inbox.
 #[utoipa::path(
     post, path = "/v1/inboxes/{name}/publications/{publication}/acknowledge",
     params(("name" = String, Path), ("publication" = String, Path)),
@@ -230,7 +232,8 @@ fn require_changeable(settings: &Settings) -> ApiResult<()> {
     // An empty keep_while contains no SQL, and is allowed.
     if settings.condition().is_some() {
         return Err(ApiError::invalid(
-            "keep_while is SQL: set it with `inboxd policy --keep-while`",
+            "keep_while contains SQL, so it cannot be set through the HTTP API: use \
+             `inboxd policy --keep-while` instead",
         ));
     }
     if settings.table.is_some()
@@ -238,13 +241,14 @@ fn require_changeable(settings: &Settings) -> ApiResult<()> {
         || settings.partition_schema.is_some()
     {
         return Err(ApiError::invalid(
-            "table, partition_by and partition_schema cannot be changed",
+            "The settings table, partition_by and partition_schema cannot be changed: remove them \
+             from the request",
         ));
     }
     Ok(())
 }
 
-/// Stops maintaining an inbox. The table, its messages and its duplicate detection remain.
+/// Stops maintaining an inbox. The table keeps its messages, and still detects duplicates.
 #[utoipa::path(
     delete, path = "/v1/inboxes/{name}", params(("name" = String, Path), ReasonQuery),
     responses((status = 204))

@@ -53,7 +53,7 @@ impl MessageQuery {
     }
 }
 
-/// Finds a message in one inbox or in all. Give one `key` parameter for each column of the key.
+/// Finds a message in one inbox or in all inboxes. Pass `key` once for each message key column.
 #[utoipa::path(
     get, path = "/v1/messages",
     params(("key" = Vec<String>, Query), ("inbox" = Option<String>, Query)),
@@ -69,7 +69,7 @@ pub(super) async fn find_message(
     Ok(Json(Items { items }))
 }
 
-/// Deletes a message from the inbox, so that its next delivery is processed again.
+/// Deletes a message from the inbox, so that it is processed again if it is redelivered.
 #[utoipa::path(
     delete, path = "/v1/messages",
     params(
@@ -82,7 +82,9 @@ pub(super) async fn forget_message(
     Query(query): Query<MessageQuery>,
 ) -> ApiResult<StatusCode> {
     let Some(reason) = query.reason() else {
-        return Err(ApiError::invalid("Add a reason"));
+        return Err(ApiError::invalid(
+            "The query parameter `reason` is required to delete a message",
+        ));
     };
 
     let context = database.command_context(query.inbox()?, reason);

@@ -30,7 +30,7 @@ pub(super) fn empty_document() -> OpenApi {
 pub(super) fn complete_operations(document: &mut OpenApi) {
     let schema = Ref::from_schema_name("ApiError");
     let error = ResponseBuilder::new()
-        .description("An error: its `type` is stable")
+        .description("An error. Its `type` field is a stable identifier for the kind of error.")
         .content("application/problem+json", Content::new(Some(schema)))
         .build();
 

@@ -29,7 +29,7 @@ pub(crate) fn router(databases: Databases, tokens: Vec<Token>, stop: Cancellatio
         api.merge(page_routes()),
         &document,
         &tokens,
-        "There is no such endpoint",
+        "There is no such endpoint. See /openapi.json for the list of endpoints",
     );
 
     let has_names = databases.iter().any(|database| database.name().is_some());
@@ -103,7 +103,7 @@ fn overview_routes(
         api.route("/", get(views::databases)),
         &document,
         tokens,
-        "There is no such endpoint. Each database has its own under /databases/NAME/",
+        "There is no such endpoint. The endpoints of each database are under /databases/NAME/",
     )
 }
 
@@ -153,6 +153,6 @@ async fn method_not_allowed() -> ApiError {
     ApiError::new(
         StatusCode::METHOD_NOT_ALLOWED,
         "method-not-allowed",
-        "See /openapi.json",
+        "This endpoint does not support the HTTP method of the request. See /openapi.json",
     )
 }

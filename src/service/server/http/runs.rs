@@ -37,7 +37,7 @@ pub(super) struct Plan {
 #[derive(Deserialize, IntoParams)]
 #[into_params(parameter_in = Query)]
 pub(super) struct Horizon {
-    /// How many days to look ahead, up to 366.
+    /// The number of days to look ahead, from 0 to 366.
     #[serde(default)]
     days: u16,
 }
@@ -50,7 +50,7 @@ pub(super) async fn plan(
 ) -> ApiResult<Json<Plan>> {
     if days > MAX_FORECAST_DAYS {
         return Err(ApiError::invalid(format!(
-            "days: use 0 to {MAX_FORECAST_DAYS}"
+            "The query parameter `days` must be between 0 and {MAX_FORECAST_DAYS}, but is {days}"
         )));
     }
 
@@ -71,14 +71,17 @@ pub(super) async fn runs(database: Authorized) -> ApiResult<Json<Items<RunRecord
 #[utoipa::path(post, path = "/v1/runs", responses((status = 202, headers(("location" = String)))))]
 pub(super) async fn start_run(database: Authorized) -> ApiResult<RunStarted> {
     let id = database.runs.start_for_operator().await?;
-    let description = format!("start run {id}");
+    let description = format!("start maintenance run {id}");
     database
         .execute(history::record(&database.context, description))
         .await?;
     Ok(RunStarted::new(&database, id))
 }
 
-/// Reinstalls an inbox's guard trigger, and starts a run that rebuilds its duplicate filter.
+/// Reinstalls an inbox's guard trigger, and rebuilds its duplicate filter in a maintenance run.
+///
+/// The guard trigger checks each insert for a duplicate in other partitions. The duplicate filter
+/// is a table of key hashes that speeds up this check. The `Location` header points to the run.
 #[utoipa::path(
     post, path = "/v1/inboxes/{name}/repair", params(("name" = String, Path), ReasonQuery),
     responses((status = 202, headers(("location" = String))))
@@ -160,7 +163,7 @@ pub(super) async fn resume(
 #[derive(Serialize, ToSchema)]
 pub(super) struct Events {
     pub(super) items: Vec<Event>,
-    /// Pass this as `before` to get the next page. `None` on the last page.
+    /// Pass this value as the parameter `before` to get the next page. Null on the last page.
     pub(super) next_cursor: Option<i64>,
 }
 
@@ -170,11 +173,11 @@ pub(super) struct EventQuery {
     /// Return only the events of this inbox, and those that concern the whole database.
     #[param(value_type = Option<String>)]
     pub(super) inbox: Option<QualifiedName>,
-    /// Return only events whose id is smaller than this.
+    /// Return only events whose id is smaller than this value.
     before: Option<i64>,
 }
 
-/// The history of problems, repairs, runs, policies and commands, newest first.
+/// Lists past problems, repairs, maintenance runs, policy changes and commands, newest first.
 #[utoipa::path(
     get, path = "/v1/events", params(EventQuery), responses((status = 200, body = Events))
 )]

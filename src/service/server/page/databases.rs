@@ -84,9 +84,9 @@ impl DatabasesPage {
             .count();
 
         if affected == 0 {
-            format!("No problem in {all}.")
+            format!("No problems in {all}.")
         } else {
-            format!("{affected} of {all} affected.")
+            format!("Problems in {affected} of {all}.")
         }
     }
 

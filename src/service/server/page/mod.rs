@@ -156,7 +156,7 @@ impl OverviewPage<'_> {
     fn summary(&self) -> String {
         let snapshot = &self.frame.snapshot;
         let Some(observed_at) = snapshot.observed_at else {
-            return "The inboxes have not been read yet.".into();
+            return "inboxd has not yet read the state of the inboxes.".into();
         };
 
         let all = snapshot.inboxes.len();
@@ -169,16 +169,17 @@ impl OverviewPage<'_> {
         if snapshot.stale {
             let time = observed_at.format("%H:%M:%S");
             format!(
-                "{affected} of {all} inboxes affected. Below: the last known state, of {time} UTC."
+                "Affected inboxes: {affected} of {all}. This page shows the last known state, \
+                 from {time} UTC."
             )
         } else if affected > 0 {
-            format!("{affected} of {all} inboxes affected.")
+            format!("Affected inboxes: {affected} of {all}.")
         } else if all == 0 {
-            "No inbox accepts messages.".into()
+            "No inbox was found in this database.".into()
         } else if all == 1 {
-            "The inbox accepts messages.".into()
+            "The inbox is accepting messages.".into()
         } else {
-            format!("All {all} inboxes accept messages.")
+            format!("All {all} inboxes are accepting messages.")
         }
     }
 
@@ -256,9 +257,9 @@ fn field_label(keys: &[&[String]], index: usize) -> String {
     if let [key] = keys {
         key[index].clone()
     } else if index == 0 {
-        "key".into()
+        "message key".into()
     } else {
-        format!("part {}, if it has one", index + 1)
+        format!("key column {}, if any", index + 1)
     }
 }
 

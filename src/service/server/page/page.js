@@ -11,7 +11,7 @@ const TIMEOUT_MS = 10000;
 const RESULT_MS = 15000;
 const RUN_POLL_MS = 500;
 const HOUR_MS = 3600_000;
-const NO_ANSWER = 'inboxd does not answer. This is its last known state.';
+const NO_ANSWER = 'inboxd is not responding. This page shows the last known state.';
 
 const byId = (id) => document.getElementById(id);
 const message = byId('message');
@@ -52,7 +52,7 @@ async function call(method, url, body) {
   if (response.ok) return response;
 
   const problem = await response.json().catch(() => ({}));
-  throw new Error(problem.detail ?? `The request has failed with status ${response.status}.`);
+  throw new Error(problem.detail ?? `The request failed with HTTP status ${response.status}.`);
 }
 
 async function refresh() {
@@ -116,9 +116,9 @@ async function outcomeOfRun(location) {
     const { id, state, steps, error } = await (await call('GET', url)).json();
     const done = steps.filter((step) => step.outcome === 'done').length;
     const failed = steps.filter((step) => step.outcome.failed).length;
-    if (error) return `Run ${id} has failed: ${error}`;
-    if (steps.length) return `Run ${id}: ${done} steps done, ${failed} failed.`;
-    if (state !== 'running') return `Run ${id} had nothing to do.`;
+    if (error) return `Maintenance run ${id} failed: ${error}`;
+    if (steps.length) return `Maintenance run ${id}. Steps done: ${done}, failed: ${failed}.`;
+    if (state !== 'running') return `Maintenance run ${id} had nothing to do.`;
 
     await new Promise((resolve) => setTimeout(resolve, RUN_POLL_MS));
   }

@@ -58,7 +58,7 @@ fn runway_tile(inboxes: &[InboxView], now: Option<DateTime<Utc>>) -> Tile {
     let (Some(seconds), Some(now)) = (shortest, now) else {
         return Tile {
             value: DASH.into(),
-            label: "partitions ready".into(),
+            label: "time until partitions run out".into(),
             // The runway has no measure of its own, so it takes the reason of the size.
             unknown: why_unknown(inboxes, Measure::Bytes),
             ..Tile::default()
@@ -67,7 +67,7 @@ fn runway_tile(inboxes: &[InboxView], now: Option<DateTime<Utc>>) -> Tile {
 
     let runway = TimeDelta::seconds(seconds);
     let value = if runway.is_zero() {
-        "none".into()
+        "0 days".into()
     } else {
         format::rounded(runway)
     };
@@ -88,9 +88,9 @@ fn runway_label(inboxes: &[InboxView], end: DateTime<Utc>) -> String {
         .filter(|partition| partition.state == PartitionState::Missing)
         .any(|partition| partition.from.is_some_and(|from| from >= before_end));
     if is_day_missing {
-        format!("partitions ready; {} is missing", date(after_end))
+        format!("of partitions left; none for {}", date(after_end))
     } else {
-        format!("partitions ready, until {}", date(before_end))
+        format!("of partitions left, until {}", date(before_end))
     }
 }
 
@@ -99,7 +99,7 @@ fn disk_tile(inboxes: &[InboxView]) -> Tile {
     let label = match partitions(inboxes).filter_map(removal_day).min() {
         Some(day) => {
             let freed = format::bytes(bytes_removed_on(inboxes, day));
-            format!("on disk; next removal {}, {freed}", date(day.start()))
+            format!("on disk; {freed} to be removed on {}", date(day.start()))
         }
         None => "on disk".into(),
     };
@@ -113,7 +113,7 @@ fn disk_tile(inboxes: &[InboxView]) -> Tile {
 
 fn dead_rows_tile(inboxes: &[InboxView]) -> Tile {
     let label = match sum(inboxes, |inbox| inbox.vacuums) {
-        Some(vacuums) => format!("dead rows; {}", format::count(vacuums, "vacuum")),
+        Some(vacuums) => format!("dead rows; {} so far", format::count(vacuums, "vacuum")),
         None => "dead rows".into(),
     };
     Tile {

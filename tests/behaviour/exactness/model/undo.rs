@@ -16,7 +16,10 @@ impl World<'_> {
         let undo = inboxd(&app, &["adopt", "--undo"]).clock(clock).run();
         if let Ok(output) = tokio::time::timeout(time_limit, undo).await {
             let is_refused = output.stderr.contains("after these changes")
-                || self.partition_removed && output.stderr.contains("no day for all rows");
+                || self.partition_removed
+                    && output
+                        .stderr
+                        .contains("no partition that could take all rows");
             assert!(output.code == Some(0) || is_refused, "{output:?}");
         }
         self.database.wait_for_end_of_inboxd().await;

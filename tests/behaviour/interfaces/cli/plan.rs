@@ -6,7 +6,7 @@ use super::*;
 async fn a_connection_string_with_keywords_is_refused_with_the_remedy() {
     let database = inbox().await;
     let plan = inboxd(&database, &["plan"]).env("DATABASE_URL", "host=db user=app");
-    plan.run().await.fails(1, "write it as a URL");
+    plan.run().await.fails(1, "the value must be a URL");
 }
 
 #[tokio::test]

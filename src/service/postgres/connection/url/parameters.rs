@@ -66,8 +66,9 @@ const LOGGED: &[&str] = &["host", "dbname", "user"];
 /// An `@` in any other parameter means that a password with `/` or `?` was split wrongly.
 const MAY_CONTAIN_AT: &[&str] = &["user", "password", "sslpassword", "application_name"];
 
-const SYNTAX: &str = "write it as a URL, postgres://user:password@host:5432/database, and \
-    percent-encode special characters in the password, such as %2F for / and %40 for @";
+const SYNTAX: &str = "the value must be a URL of the form \
+    postgres://user:password@host:5432/database. Percent-encode special characters in the \
+    password, such as %2F for / and %40 for @";
 
 pub(super) type Parameters = BTreeMap<String, String>;
 
@@ -203,7 +204,9 @@ fn check_support(key: &str, value: &str) -> Result<(), String> {
             return Ok(());
         }
         let values = values.join(" or ");
-        return Err(format!("this {key} is not supported: use {values}"));
+        return Err(format!(
+            "this value of {key} is not supported: use {values}"
+        ));
     }
 
     let is_supported =
@@ -214,7 +217,11 @@ fn check_support(key: &str, value: &str) -> Result<(), String> {
     if is_supported {
         Ok(())
     } else if key == "passfile" {
-        Err("passfile is not supported: set PGPASSFILE".into())
+        Err(
+            "the parameter passfile is not supported: set the environment variable PGPASSFILE \
+             instead"
+                .into(),
+        )
     } else if is_word {
         Err(format!("the parameter {key} is not supported"))
     } else {

@@ -18,7 +18,7 @@ pub(crate) const PROPERTIES: Properties = Properties {
     retries: 0,
     waits_for: WaitsFor::Writers,
     reads_whole_days: true,
-    history: History::Summary("built the filter of"),
+    history: History::Summary("built the duplicate filter of"),
 };
 
 /// Closes the days before `until`, and builds the next filter. If that does not cover all closed

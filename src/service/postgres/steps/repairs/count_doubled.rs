@@ -67,10 +67,11 @@ pub(crate) fn doubled_messages_sql(inbox: &Inbox) -> Sql {
 
 fn count_event(inbox: &Inbox, messages: i64) -> Event {
     let name = inbox.name();
+    let verb = if messages == 1 { "was" } else { "were" };
     let description = format!(
-        "Counted after an exposure: {} has {}",
+        "Counted after a deduplication gap: {} has {} that {verb} processed twice",
         name.short(),
-        format::count(messages, "doubled message")
+        format::count(messages, "message")
     );
 
     let mut event = Event::new(EventKind::Count, Some(name), description);

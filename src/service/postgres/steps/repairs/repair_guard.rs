@@ -41,10 +41,12 @@ pub(crate) async fn require_room_for_filter(session: &mut Session, inbox: &Inbox
     let result = filter::try_rebuild(session, inbox).await;
     session.yields_to_migrations = false;
     result.map_err(|error| {
-        error.context("a trial of the new filter has failed").with_hint(
-            "Nothing was changed, and the old filter stays in use. Remove the cause, for example \
-             with a higher temp_file_limit for inboxd's role, and repair again",
-        )
+        error
+            .context("a trial build of the new duplicate filter failed")
+            .with_hint(
+                "Nothing was changed, and the old filter stays in use. Fix the cause, for example \
+                 by raising temp_file_limit for inboxd's role, and then repeat the repair",
+            )
     })
 }
 

@@ -1,0 +1,35 @@
+//! The output on a real terminal, which `script` from util-linux provides.
+
+use crate::support::scenario::Scenario;
+
+const WIDTH: usize = 70;
+
+async fn on_terminal(scenario: &Scenario, command: &str) -> String {
+    let script = format!("script --quiet --command 'stty cols {WIDTH}; {command}' /dev/null");
+    let output = scenario.shell(&script, &[]).await;
+    String::from_utf8(output.stdout).unwrap().replace('\r', "")
+}
+
+#[tokio::test]
+async fn text_is_wrapped_on_a_terminal_but_json_and_sql_are_not() {
+    let scenario = Scenario::empty().await;
+    let script = scenario.ok(&["init", "--dry-run"]).await.stdout;
+    assert_eq!(
+        on_terminal(&scenario, "inboxd init --dry-run").await,
+        script
+    );
+
+    let table = "create table inbox (id uuid primary key)";
+    scenario.app.execute(table).await;
+    let redirected = scenario.ok(&["adopt", "--dry-run"]).await.stdout;
+    assert!(redirected.lines().any(|line| line.len() > WIDTH));
+
+    let text = on_terminal(&scenario, "inboxd adopt --dry-run").await;
+    assert!(text.starts_with(&redirected[..20]), "{text}");
+    for line in text.lines().filter(|line| !line.contains('`')) {
+        assert!(line.chars().count() <= WIDTH, "{line}");
+    }
+
+    let json = on_terminal(&scenario, "inboxd adopt --dry-run --json").await;
+    serde_json::from_str::<serde_json::Value>(&json).unwrap();
+}
