@@ -237,8 +237,8 @@ impl Adoption {
                 return Err(self.stopped_inserts_error(&inbox, max_silence));
             }
             Ok(false) => {
-                "no insert has succeeded since the conversion, but inserts were too infrequent \
-                 during the observation period to expect one"
+                "no insert has succeeded since the conversion, but this may be normal, because \
+                 inserts were already infrequent before the conversion"
                     .into()
             }
             Err(error) => error.to_string(),
@@ -292,7 +292,7 @@ impl Adoption {
     fn explain_watch(&self, source: &Source, visibility: &Visibility<'_>) -> String {
         if source.is_unused {
             return "Your consumers' statements have not been observed. The table has never had a \
-                    row, so the adoption needs no observation period."
+                    row, so inboxd assumes that it has no consumers yet, and skips that check."
                 .into();
         }
 
@@ -302,9 +302,10 @@ impl Adoption {
         };
         let mut text = match self.watch_length(source) {
             Some(length) => format!(
-                "Your consumers' statements {checked}. The adoption itself checks them, by \
-                 observing the table before the conversion. By default, the adoption stops if a \
-                 statement would fail on an inbox, or if no insert arrives within {} s (--watch).",
+                "Your consumers' statements {checked}. When you adopt the table, inboxd first \
+                 observes the statements that the table receives. By default, the adoption stops \
+                 if a statement would fail on an inbox, or if no insert arrives within {} s \
+                 (--watch).",
                 length.as_secs()
             ),
             None => format!(

@@ -229,7 +229,8 @@ fn used_earlier_warning(role: &Identifier, kind: BreakingKind) -> Finding {
             kind.description()
         ),
         format!(
-            "Make sure that no occasional job, such as a nightly one, still sends it. {}",
+            "Make sure that no occasional job, such as a nightly one, still sends this statement. \
+             {}",
             kind.remedy()
         ),
     )

@@ -65,8 +65,9 @@ pub(super) fn check_other_keys(
     is_accepted: bool,
 ) -> Vec<Finding> {
     const CONSEQUENCES: &str = "`on conflict do nothing` silently skips a new message that \
-                                violates this key, and a migration that drops the key has no \
-                                effect on the partitions";
+                                violates this key. Also, a migration that drops the key has no \
+                                effect on the partitions, because each partition has its own copy \
+                                of the key";
 
     let mut found = Vec::new();
     for index in candidate_keys(source) {
@@ -82,8 +83,8 @@ pub(super) fn check_other_keys(
         } else {
             let remedy = format!(
                 "Drop that key before the adoption. If you keep it, {CONSEQUENCES}. To keep the \
-                 key anyway, for example because your ORM generates a new id for each row, add \
-                 --accept-differences"
+                 key anyway, add --accept-differences. Keeping the key is safe if its values \
+                 never repeat, as with an id that your ORM generates for each row"
             );
             Finding::change(cause, remedy)
         });

@@ -15,7 +15,8 @@ use crate::service::{
 /// The largest table that can be partitioned by its ids. The attach reads it while inserts wait.
 const MAX_BYTES_BY_ID: i64 = 1_000_000;
 
-const MOVE_TO_CONSUMER: &str = "Remove it, and do its work in the consumer instead";
+const MOVE_TO_CONSUMER: &str = "Remove the trigger or rule, and do its work in the consumer \
+                                instead";
 const CREATE_AGAIN: &str = "Drop that object, and create it again after the adoption";
 
 /// The reasons that lie in the table, its owner, and the objects that use it.
@@ -72,17 +73,17 @@ pub(super) fn check_citus(table: &Parent) -> Option<Finding> {
     }
     if table.foreign_keys.is_empty() {
         return Some(Finding::refusal(
-            "Citus distributes the table, and does not allow the guard trigger, which detects \
-             duplicates, on a distributed table",
+            "Citus distributes the table. inboxd needs a trigger to detect duplicates, and Citus \
+             does not allow that trigger on a distributed table",
             format!("Create {NEW_TABLE}"),
         ));
     }
     Some(Finding::refusal(
-        "Citus manages the table, and the guard trigger, which detects duplicates, does not work \
-         on such a table",
+        "Citus manages the table. inboxd needs a trigger to detect duplicates, and that trigger \
+         does not work on a Citus table",
         format!(
-            "If it is a local table, drop its foreign key {}. If it is distributed, create \
-             {NEW_TABLE}",
+            "If the table is a Citus local table, drop its foreign key {}. If the table is \
+             distributed, create {NEW_TABLE}",
             list_names(&table.foreign_keys)
         ),
     ))
@@ -112,7 +113,8 @@ fn check_create_privilege(table: &Parent) -> Option<Finding> {
     }
     let grant = remedy_sql::grant_create(&table.name.schema, &table.owner.name);
     Some(Finding::refusal(
-        "the table's owner is not allowed to create the partitioned table that replaces it",
+        "the table's owner is not allowed to create the partitioned table that will replace the \
+         original table",
         format!("Run `{grant}`"),
     ))
 }
@@ -144,8 +146,8 @@ fn explain_defect(defect: &Defect) -> Finding {
             list_names(triggers)
         ),
         Defect::AfterTriggers(triggers) => format!(
-            "the trigger {} would fire whenever inboxd moves the stored row of a duplicate to \
-             today's partition",
+            "the trigger {} would fire for duplicates, because inboxd handles a duplicate by \
+             moving the stored row to today's partition",
             list_names(triggers)
         ),
         Defect::Rules(rules) => {
@@ -213,8 +215,8 @@ pub(super) fn check_may_alter_publication(
     );
     Some(Finding::change(
         format!(
-            "the publication {name} would lose the table, because another role owns the \
-             publication"
+            "the publication {name} would lose the table. The new partitioned table must be added \
+             to the publication, but another role owns the publication"
         ),
         format!(
             "Run `{alter}`, or run inboxd as a role that is a member of both the publication's \
@@ -250,8 +252,9 @@ fn explain_dependent(dependent: &Dependent) -> Finding {
         ),
         DependentKind::PartialPublication => Finding::refusal(
             format!(
-                "the publication {name} has a row filter or a column list, which would prevent \
-                 inboxd from moving the stored row of a duplicate to today's partition"
+                "the publication {name} has a row filter or a column list, which would block the \
+                 update that inboxd uses to handle a duplicate (it moves the stored row to \
+                 today's partition)"
             ),
             "Remove the row filter or the column list, or publish only inserts",
         ),
@@ -267,11 +270,17 @@ fn explain_dependent(dependent: &Dependent) -> Finding {
             CREATE_AGAIN,
         ),
         DependentKind::View => Finding::refusal(
-            format!("the view {name} would not see the rows in the new partitions"),
+            format!(
+                "the view {name} would still refer to the original table, so it would not see \
+                 the rows in the new partitions"
+            ),
             CREATE_AGAIN,
         ),
         DependentKind::User => Finding::refusal(
-            format!("{name} uses the table, its row type or its sequence"),
+            format!(
+                "{name} uses the table, its row type or its sequence, and would not be \
+                 transferred to the inbox"
+            ),
             CREATE_AGAIN,
         ),
     }
@@ -316,10 +325,14 @@ pub(super) fn check_published_identity(
     }
     Some(Finding::refusal(
         format!(
-            "the table has a generated column and is in the publication {publication}, so it \
-             needs a replica identity"
+            "the table has a generated column and is in the publication {publication}, but its \
+             partitions would have no key as their replica identity"
         ),
-        format!("Make {key} the primary key"),
+        format!(
+            "Make {key} the primary key. Otherwise the replica identity consists of all \
+             columns, including the generated one. PostgreSQL 18 then rejects the update that \
+             inboxd uses to handle a duplicate"
+        ),
     ))
 }
 
@@ -333,9 +346,9 @@ pub(super) fn check_subscribers(source: &Source) -> Option<Finding> {
     Some(Finding::change(
         format!("the publication {names} includes the table"),
         "Before the adoption, add the column `inbox_day date` to the table on each subscriber. \
-         Each subscriber also needs its own cleanup job, because dropping a partition is not \
-         replicated. For Debezium, follow the recipe in docs/replication.md instead. Then confirm \
-         with --subscribers-ready",
+         Each subscriber also needs its own cleanup job, because inboxd removes expired rows by \
+         dropping partitions, which is not replicated. For Debezium, follow the recipe in \
+         docs/replication.md instead. Then confirm with --subscribers-ready",
     ))
 }
 
@@ -345,8 +358,8 @@ pub(super) fn check_uuid_key(key: &Key, source: &Source) -> Option<Finding> {
     if uuid_count > 1 && key.id_column().is_none() {
         return Some(Finding::refusal(
             format!(
-                "the message key {key} has several UUID columns, and inboxd cannot tell which of \
-                 them should determine when a row expires"
+                "the message key {key} has several UUID columns, and inboxd cannot tell which \
+                 column's timestamp should determine when a row expires"
             ),
             "Rename the column that holds the message's id to message_id, or create the table \
              with `partition by range` on that column. Alternatively, leave out --partition-by",

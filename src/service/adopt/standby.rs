@@ -8,9 +8,10 @@ pub(super) fn note(server: &ServerState) -> Option<String> {
         return None;
     }
     Some(
-        "This server has a standby, and this command does not wait for the standby. If a dump or \
-         a long query on the standby is using the table, WAL replay stops there until that dump \
-         or query is cancelled. Choose a time when none is running."
+        "This server has a standby. This command takes an exclusive lock on the table, and the \
+         standby must replay that lock. If a dump or a long query on the standby is using the \
+         table, WAL replay stops there until the dump or query is cancelled. The command does not \
+         wait for the standby to be idle, so choose a time when no dump or long query is running."
             .into(),
     )
 }

@@ -135,8 +135,8 @@ fn check_updates(source: &Source) -> Option<Finding> {
             format::count(format::round_number(source.updated_rows), "update"),
             format::count(format::round_number(source.inserted_rows), "insert"),
         ),
-        "Do not adopt a table that stores checkpoints or offsets. An update does not extend the \
-         life of a row, which expires with the partition into which it was inserted",
+        "Do not adopt a table that stores checkpoints or offsets. A row expires with the \
+         partition into which it was inserted, even if the row is still being updated",
     ))
 }
 
@@ -147,7 +147,8 @@ fn check_rails(inbox: &Inbox, source: &Source) -> Option<Finding> {
     }
     Some(Finding::warning(
         "this is a Rails database, and after the adoption, code that tests `insert(row).any?` \
-         would skip every message",
+         would skip every message. Rails finds no primary key on an inbox, so `insert` returns an \
+         empty result even for a new message",
         "In the model, set `self.primary_key` and `self.ignored_columns = [\"inbox_day\"]`. \
          Insert with `create!`, and rescue `RecordNotUnique`. See docs/orms.md",
     ))
@@ -200,17 +201,17 @@ pub(super) fn notes(
     let mut notes = Vec::new();
     if source.updated_rows > 0 && inbox.policy().keep_while.is_none() {
         notes.push(
-            "An update does not extend the life of a row. If the table holds unfinished work, \
-             protect those rows from removal with a condition, such as `--keep-while \"done_at is \
-             null\"`."
+            "A row expires with its partition, even if the row was updated recently. If the table \
+             holds unfinished work, protect those rows from removal with a condition, such as \
+             `--keep-while \"done_at is null\"`."
                 .into(),
         );
     }
     if source.bytes > LARGE_TABLE_BYTES {
         notes.push(format!(
-            "The new partitions need disk space in addition to the original table, until that \
-             table is removed. If it holds the messages of one retention period, expect to need \
-             another {}, plus space for indexes.",
+            "The new partitions need disk space in addition to the original table, until the \
+             original table expires and is removed. If the original table holds the messages of \
+             one retention period, expect to need another {}, plus space for indexes.",
             format::bytes(source.bytes)
         ));
     }
@@ -221,7 +222,8 @@ pub(super) fn notes(
 
     if !inbox.parent.related_tables.is_empty() {
         notes.push(format!(
-            "Because of a foreign key, creating or removing a partition locks {} for up to 100 ms.",
+            "Creating or removing a partition locks {} for up to 100 ms, because PostgreSQL locks \
+             the tables on both sides of a foreign key.",
             format::list(&inbox.parent.related_tables)
         ));
     }
@@ -248,9 +250,9 @@ fn guard_notes(
     if !keys.is_empty() {
         notes.push(format!(
             "Each partition has its own unique keys, so the table itself loses {}. A unique \
-             violation (SQLSTATE 23505) then reports a different constraint name, and a migration \
-             that refers to such a key by name fails. To apply such a migration, run {undo}, \
-             migrate, and adopt the table again.",
+             violation (SQLSTATE 23505) then reports the name of the partition's constraint. A \
+             migration that refers to one of the original keys by name fails. To apply such a \
+             migration, run {undo}, migrate, and adopt the table again.",
             format::list(&keys)
         ));
     }
@@ -263,9 +265,10 @@ fn guard_notes(
         ));
     }
     notes.push(format!(
-        "Each inserted message holds a lock until its transaction ends. Keep the total across all \
-         open transactions under {} messages (max_locks_per_transaction × max_connections), or \
-         inserts fail with SQLSTATE 53200 (out of shared memory).",
+        "Each inserted message holds a lock until its transaction ends. All open transactions \
+         share PostgreSQL's lock table, so together they must stay under {} messages \
+         (max_locks_per_transaction × max_connections). Otherwise, inserts fail with SQLSTATE \
+         53200 (out of shared memory).",
         server.locks_per_connection * server.connections
     ));
     notes
@@ -284,8 +287,8 @@ pub(super) fn expiry_note(inbox: &Inbox, subject: &str) -> String {
         OnExpiry::Keep => "detached",
     };
     format!(
-        "Messages expire after {retention} (--retention), so stop your cleanup job. {subject} \
-         expires {retention} after it stops accepting new rows, and is then {removed} with all \
-         its rows."
+        "Messages expire after {retention} (--retention) and inboxd removes them, so stop your \
+         cleanup job. {subject} expires {retention} after it stops accepting new rows, and is \
+         then {removed} with all its rows."
     )
 }

@@ -319,9 +319,9 @@ fn explain_no_insert(length: Duration) -> Finding {
         ),
         format!(
             "Choose an observation period that is longer than your consumers' longest pause, such \
-             as `--watch {longer_minutes}m`. If you have checked yourself that they use no \
-             conflict target, no upsert and no `ctid`, skip the observation period with `--watch \
-             0s`"
+             as `--watch {longer_minutes}m`. If you have checked yourself that your consumers use \
+             no conflict target, no upsert and no `ctid`, skip the observation period with \
+             `--watch 0s`"
         ),
     )
 }

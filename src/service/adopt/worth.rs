@@ -63,7 +63,7 @@ pub(crate) enum Recommendation {
     Yes,
     #[strum(
         to_string = "use inboxd to reduce this table's vacuum work and WAL volume. To avoid most \
-                     of its reads as well, add memory to shared_buffers."
+                     of the table's disk reads as well, add memory to shared_buffers."
     )]
     YesWithMoreMemory,
     #[strum(
@@ -146,9 +146,9 @@ fn recommend(usage: &Usage, volume: Volume, partition_by: PartitionBy) -> Worth 
 /// ordinary table does not.
 fn weigh_memory(volume: Volume, shared_buffers_bytes: i64) -> Worth {
     let mut reasons = vec![format!(
-        "With random message keys, an inbox needs about {} of shared_buffers, for the index of \
-         today's partition and for the duplicate filter, which holds hashes of older keys. The \
-         server has {} of shared_buffers for all its tables.",
+        "With random message keys, an inbox needs about {} of shared_buffers. This memory caches \
+         the index of today's partition and the duplicate filter, a table with hashes of older \
+         keys. The server has {} of shared_buffers for all its tables.",
         format::bytes(volume.inbox_bytes()),
         format::bytes(shared_buffers_bytes),
     )];
@@ -167,7 +167,8 @@ fn weigh_memory(volume: Volume, shared_buffers_bytes: i64) -> Worth {
     if volume.ordinary_index_bytes() <= shared_buffers_bytes {
         reasons.push(format!(
             "The index of an ordinary table needs about {}, which also fits into shared_buffers. \
-             An inbox would therefore mostly save writes and WAL, rather than reads.",
+             An ordinary table would therefore rarely read its index from disk, so an inbox would \
+             mostly save writes and WAL, rather than reads.",
             format::bytes(volume.ordinary_index_bytes()),
         ));
     }

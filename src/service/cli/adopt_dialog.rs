@@ -240,7 +240,7 @@ fn readiness_text(adoption: &Adoption, plan: &AdoptionPlan) -> String {
     };
     if !plan.key.is_empty() {
         text += &format!(
-            " The table's message key is {key}, and its size is {}.",
+            " The table's message key is {key}, and the table's size is {}.",
             format::bytes(plan.bytes)
         );
     }

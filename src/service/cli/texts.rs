@@ -123,7 +123,10 @@ pub(super) fn hold(hold: &Hold, day: Day) -> String {
             "The partition of {inbox} for {day} is kept until you release the retention hold."
         ),
     };
-    format!("{kept} If a message is delivered again, its row still moves to today's partition.")
+    format!(
+        "{kept} If one of the held messages is delivered again, its row still moves to \
+         today's partition, which the hold does not cover."
+    )
 }
 
 fn step_line(record: &StepRecord) -> String {
@@ -228,10 +231,10 @@ fn policy_section(shown: &InboxPolicy) -> String {
         text += &format!("  {name:SETTING_WIDTH$}{value}\n");
     }
     if shown.is_loosened {
-        text += "WARNING This policy keeps less data than the previous one. The removal delay \
-                 (the time for which expired partitions are kept) therefore starts again.\n  \
-                 Run `inboxd status` to see which data will be lost and when, and how to revert \
-                 the change.\n";
+        text += "WARNING This policy keeps less data than the previous one. To give you time to \
+                 revert the change, the removal delay (the time for which expired partitions are \
+                 kept) starts again.\n  Run `inboxd status` to see which data will be lost and \
+                 when, and how to revert the change.\n";
     }
     if let Some(change) = &shown.pending_change {
         text += &format!(

@@ -138,8 +138,8 @@ pub(crate) async fn doubled_messages(context: &Context) -> Result<QualifiedName>
     let has_count_failed = last_run.is_some_and(|run| run.error_of_count(&inbox).is_some());
     if has_count_failed {
         let text = format!(
-            "acknowledge that the messages of {name} that were processed twice could not be \
-             counted"
+            "acknowledge that inboxd could not count how many messages were processed twice in \
+             {name}"
         );
         statements.push(doubled::cancel_count_sql(&inbox));
         statements.push(context.event_sql(Some(name), text));

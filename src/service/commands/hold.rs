@@ -40,7 +40,8 @@ pub(crate) async fn hold(context: &Context, day: Day) -> Result<Hold> {
     }
     if statements.is_empty() {
         return Err(Error::not_found(format!(
-            "there is nothing to hold: {name} has no partition for {day} that inboxd would remove"
+            "there is nothing to hold: {name} has no partition for {day}, or has one that inboxd \
+             will never remove"
         )));
     }
 

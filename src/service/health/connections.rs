@@ -27,7 +27,8 @@ pub(super) fn shortage_problem(connections: &Connections, open: &[OpenProblem]) 
     let problem = Problem::warning(ProblemKind::Connections, summary)
         .detail(format!(
             "{used} of {allowed} connections are in use, {used_by_inboxd} of them by inboxd. The \
-             server may refuse new connections from consumers and for maintenance runs."
+             server may refuse new connections from consumers, and the connections that inboxd \
+             opens for maintenance runs."
         ))
         .remedy(
             "Raise max_connections, or reduce the size of your connection pools. Each inboxd \
@@ -97,8 +98,9 @@ fn remedy_for(error: &Error) -> &'static str {
              is correct."
         }
         ErrorKind::NoUrl => {
-            "Provide the database URL. A file that contains the URL is read again for each \
-             connection. An environment variable is read only when inboxd starts."
+            "Provide the database URL. If the URL comes from a file, no restart is needed, because \
+             the file is read again for each connection. If it comes from an environment variable, \
+             restart inboxd, because the variable is read only when inboxd starts."
         }
         ErrorKind::LoginRefused => {
             "Check the user name and the password in the database URL, and the server's \

@@ -37,7 +37,8 @@ fn doubled_messages_problem(inbox: &Inbox, inboxd: &Command) -> Problem {
         .detail(
             "Each affected message is stored in two partitions, and was probably processed twice. \
              inboxd's history shows when and why duplicate detection was interrupted. The inbox \
-             cannot be converted back to an ordinary table while both rows of a message exist.",
+             cannot be converted back to an ordinary table while both rows of a message exist, \
+             because they would violate the ordinary table's unique key.",
         )
         .remedy(format!(
             "Before their partitions expire, list the affected messages with `{}`. Correct the \

@@ -16,14 +16,16 @@ use crate::service::{
 /// A new partition is due each midnight. A run gets this long to create it before a warning.
 const TIME_FOR_NEW_DAY: TimeDelta = TimeDelta::minutes(15);
 
-const LAST_DAY_GROWS: &str = "Inserts continue to work. The last partition that accepts inserts \
-                              receives all later messages, and keeps growing.";
+const LAST_DAY_GROWS: &str = "Inserts continue to work. New messages go into the last partition \
+    that accepts inserts, even after that partition's day has ended, so the partition keeps \
+    growing.";
 const MESSAGES_UNAFFECTED: &str = "Messages are not affected.";
 const NONE_FOR_TODAY: &str = "no partition for today";
 const REMOVE_CAUSE: &str = "Fix the cause of the error. The next maintenance run will try again.";
 const ALLOW_LONGER_WAIT: &str = "The next maintenance run will try again. If the consumers' \
     transactions overlap so that one is always open, set schedule.lock_timeout to more than the \
-    duration of the longest transaction. Inserts can then be blocked for that long.";
+    duration of the longest transaction. Inserts can then be blocked for that long, because they \
+    queue behind inboxd's lock request.";
 
 /// The steps that are due for one inbox, and what became of them in the last run.
 pub(super) struct DueSteps<'a> {
@@ -122,8 +124,12 @@ impl<'a> DueSteps<'a> {
             );
             Problem::warning(kind, summary).detail(detail)
         } else {
-            Problem::warning(kind, summary)
-                .detail("Messages of a day that has no partition are not recognised as duplicates.")
+            Problem::warning(kind, summary).detail(
+                "While a day's partition is missing, the inbox has no record of that day's \
+                 messages. If they are delivered again, they are not recognised as duplicates. An \
+                 inbox that is partitioned by UUIDv7 ids rejects every insert of an id from that \
+                 day.",
+            )
         };
         Some(self.with_cause_and_remedy(Phase::Provide, problem))
     }
@@ -192,7 +198,7 @@ impl<'a> DueSteps<'a> {
         let problem = Problem::failing(ProblemKind::MissingPartition, NONE_FOR_TODAY)
             .detail(
                 "Inserts fail. inboxd has already removed today's partition as expired, and will \
-                 not create it again.",
+                 not create it again. This can happen if the clocks were set far ahead for a time.",
             )
             .remedy(
                 "Check the clocks of the database server and the inboxd host. If they are correct, \
@@ -241,9 +247,11 @@ impl<'a> DueSteps<'a> {
         }
 
         let detail = format!(
-            "Since {}, every maintenance run has found an old snapshot on a standby, and has \
-             postponed its removals. Messages are not affected. From {} onwards, inboxd will no \
-             longer wait, and its removals can then cancel queries on the standby.",
+            "Removing a partition takes an exclusive lock, which can cancel queries on a standby. \
+             Since {}, every maintenance run has found an old snapshot on a standby, which \
+             suggests that a query is running there. Each run has therefore postponed its \
+             removals. Messages are not affected. From {} onwards, inboxd will no longer wait, and \
+             its removals can then cancel queries on the standby.",
             time(since),
             time(since + self.observation.max_postponement),
         );
@@ -316,7 +324,8 @@ impl<'a> DueSteps<'a> {
         let problem = Problem::warning(ProblemKind::Filter, summary).detail(
             "The duplicate filter saves most inserts from searching older partitions. While it is \
              out of date, duplicates are still detected, but inserts are slower. Partitions still \
-             expire, unless an open transaction prevents inboxd from closing them to new rows.",
+             expire, with one exception: a partition's retention period starts only when inboxd \
+             has stopped inserts into that partition, and an open transaction can delay that step.",
         );
         let mut problem = self.with_cause_and_remedy(Phase::Close, problem);
         // During a pause nothing is retried, so the remedy to resume stays.
@@ -342,9 +351,9 @@ impl<'a> DueSteps<'a> {
 
         let detail = format!(
             "The duplicate filter saves most inserts from searching older partitions, but {} of \
-             its {} hash buckets have overflowed. Duplicates are still detected. However, an \
-             insert whose message key falls into one of those buckets searches all partitions, \
-             which is slower.",
+             its {} hash buckets have overflowed and cannot be used. Duplicates are still \
+             detected. However, an insert whose message key falls into one of those buckets \
+             searches all partitions, which is slower.",
             filter.missing_buckets, filter.buckets
         );
         let repair = self.inboxd.with("repair").with_inbox(self.inbox.name());

@@ -56,8 +56,9 @@ pub(crate) struct InboxView {
     pub(crate) runway_seconds: Option<i64>,
     /// The size of all partitions and of the duplicate filter on disk, in bytes.
     pub(crate) bytes: Option<i64>,
-    /// The number of dead rows in all partitions. They are left by rollbacks, by updates, and by
-    /// duplicates of messages from earlier days.
+    /// The number of dead rows in all partitions. Rollbacks and updates leave dead rows. So does a
+    /// duplicate of a message from an earlier day, because its stored row is moved to today's
+    /// partition.
     pub(crate) dead_rows: Option<i64>,
     /// The total number of vacuums of the inbox's current partitions.
     pub(crate) vacuums: Option<i64>,

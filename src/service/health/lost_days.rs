@@ -104,9 +104,10 @@ fn remedy_for_detached(
         .collect();
     if !restore_comments.is_empty() {
         return Some(format!(
-            "{} The next maintenance run then attaches the table again, and it expires like any \
-             other partition. If you have emptied the table or want to keep it, run {acknowledge} \
-             instead.",
+            "{} This restores the comment by which inboxd recognises its partitions. The next \
+             maintenance run then attaches the table again, and it expires like any other \
+             partition. If you have emptied the detached table, or want to keep it as an ordinary \
+             table, run {acknowledge} instead.",
             remedies::sql_remedy(restore_comments)
         ));
     }
@@ -132,11 +133,13 @@ fn remedy_for_detached(
 fn effect_of_loss(inbox: &Inbox) -> &'static str {
     match inbox.partition_by {
         PartitionBy::InboxDay => {
-            "If one of the affected messages is delivered again, it is processed a second time."
+            "The inbox no longer has a record of the affected messages. If one of them is \
+             delivered again, it is processed a second time."
         }
         PartitionBy::MessageId => {
-            "While a day has no partition, inserts of UUIDv7 ids from that day are rejected. If \
-             the day has an empty partition, its messages are processed a second time when they \
+            "Each message belongs in the partition for the day that is encoded in its UUIDv7 id. \
+             While that partition is missing, inserts of such ids are rejected. If the partition \
+             exists but has lost its rows, the lost messages are processed a second time when they \
              are delivered again."
         }
     }

@@ -92,7 +92,8 @@ pub(crate) enum ProblemKind {
     ChangeTrigger,
 }
 
-/// A problem that a health check has found. Inboxes with the same cause share one problem.
+/// A problem that a health check has found. A cause that affects several inboxes is reported as one
+/// problem.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, ToSchema)]
 pub(crate) struct Problem {
     /// The problem's kind and first affected inbox, such as `missing_partition/public.inbox`.
@@ -111,8 +112,8 @@ pub(crate) struct Problem {
     pub(crate) since: DateTime<Utc>,
     /// The consequence of the problem, and PostgreSQL's error message if there is one.
     pub(crate) detail: String,
-    /// How to fix the problem, with commands in backticks. These commands never delete the last
-    /// row of a message, turn off duplicate detection, or disable or drop an object that inboxd did
+    /// How to fix the problem, with commands in backticks. These commands never delete a message's
+    /// only stored row, turn off duplicate detection, or disable or drop an object that inboxd did
     /// not create.
     pub(crate) remedy: Option<String>,
     #[serde(skip)]

@@ -80,9 +80,14 @@ fn consequence(defect: &Defect) -> String {
         Defect::NotManaged
         | Defect::OtherPartitionKey(_)
         | Defect::UnknownKey
-        | Defect::NewerVersion => "inboxd does not maintain this table.",
+        | Defect::NewerVersion => {
+            "inboxd does not maintain this table: it neither creates nor removes partitions."
+        }
         Defect::TakenOverByCitus(_) => {
-            "The insert of a duplicate can fail, and inboxd does not maintain this table."
+            "The guard trigger checks each insert for a duplicate in other partitions. Because it \
+             does not work under Citus, the insert of a duplicate can fail with an error instead \
+             of being skipped. In addition, inboxd does not maintain this table: it neither \
+             creates nor removes partitions."
         }
         Defect::UnreadablePolicy => {
             "The policy (the retention period and other rules stored with the inbox) is damaged, \
@@ -90,36 +95,50 @@ fn consequence(defect: &Defect) -> String {
              configured settings have no effect, and no partition is removed."
         }
         Defect::Guard(damage) if damage.can_double_messages() => {
-            "Inserts can fail, and messages can be processed twice."
+            "This problem affects the guard trigger, which checks each insert for a duplicate in \
+             other partitions. Inserts can fail, and messages can be processed twice."
         }
-        Defect::Guard(_) | Defect::DayConstraints(_) => "Inserts can fail.",
+        Defect::Guard(_) => {
+            "This problem affects the guard trigger, which checks each insert for a duplicate in \
+             other partitions. Inserts can fail."
+        }
+        Defect::DayConstraints(_) => "Inserts can fail by violating the constraint.",
         Defect::MissingChangeTrigger(_) => {
             "The trigger inboxd_change is missing or was changed, so inboxd may not notice that a \
              partition is truncated."
         }
         Defect::MissingCtidCheck => {
-            "The trigger inboxd_update or inboxd_delete is missing or was changed. A statement \
-             that selects rows by ctid alone may therefore change unrelated rows in other \
+            "The trigger inboxd_update or inboxd_delete is missing or was changed. These triggers \
+             reject updates and deletes that select rows by ctid alone, because a ctid is unique \
+             only within one partition. Such a statement may now change unrelated rows in other \
              partitions."
         }
         Defect::UnprotectedDays(days) => &format!(
-            "A role that may read {} directly can see rows that the inbox's row-level security \
-             policies hide.",
+            "The inbox's row-level security policies do not apply when a partition is queried \
+             directly. A role that may read {} directly can therefore see rows that the policies \
+             hide.",
             format::list(days)
         ),
         Defect::WrongIdentity(tables) => &format!(
-            "The replica identity of {} can make the insert of a duplicate fail, or can stop a \
-             logical replication subscriber.",
+            "The replica identity of {} is unsuitable for replicating updates and deletes. \
+             Duplicates can be affected too, because inboxd can move a duplicate's stored row to \
+             another partition, and PostgreSQL replicates that move as a delete and an insert. The \
+             wrong replica identity can therefore make the insert of a duplicate fail with an \
+             error, or can stop a logical replication subscriber.",
             format::list(tables)
         ),
-        Defect::MissingKey { .. } => "Messages that are delivered again can be processed twice.",
+        Defect::MissingKey { .. } => {
+            "Duplicates are detected by a conflict in the partition's unique index. Without the \
+             index, messages that are delivered again can be processed twice."
+        }
         Defect::OtherUniqueIndexes(_) => {
             "The insert of a new message fails or is skipped if a stored message has the same \
-             values in the columns of that index."
+             values in the columns of the additional index."
         }
         Defect::BeforeTriggers(_) => {
-            "If the trigger skips a row, the consumer treats that message as already processed. \
-             The trigger also fires for duplicates."
+            "If the trigger skips a row, the insert reports no inserted row, as it does for a \
+             duplicate. The consumer then treats that message as already processed. The trigger \
+             also fires for duplicates."
         }
         Defect::AfterTriggers(_) => {
             "When a message from an earlier day is delivered again, inboxd moves its stored row to \
@@ -128,21 +147,27 @@ fn consequence(defect: &Defect) -> String {
         }
         Defect::Rules(_) => "Inserts with `on conflict` fail, and other inserts can be lost.",
         Defect::UnmarkedDays(_) => {
-            "Without its \"Managed by inboxd\" comment, the partition will never be removed. Its \
-             retention holds are lost, and inboxd cannot detect that it has been truncated."
+            "inboxd uses the comment to recognise its partitions and to store their state. Without \
+             its \"Managed by inboxd\" comment, the partition will never be removed. Its retention \
+             holds are lost, and inboxd cannot detect that it has been truncated."
         }
         Defect::UnloggedDays(_) => {
             "The rows of an unlogged partition are lost in a crash or a failover."
         }
-        Defect::ForcedRowSecurity => "The insert of a duplicate fails.",
+        Defect::ForcedRowSecurity => {
+            "The guard trigger, which detects duplicates, runs as the inbox's owner, and forced \
+             row-level security applies to the owner too. The insert of a duplicate fails with an \
+             error instead of being skipped."
+        }
         Defect::DefaultPartition(_) => {
-            "PostgreSQL cannot detach partitions concurrently while the table has a default \
+            "inboxd normally detaches an expired partition concurrently before removing it. \
+             PostgreSQL cannot detach partitions concurrently while the table has a default \
              partition."
         }
         Defect::OtherOwner { .. } => "Inserts and maintenance runs can fail.",
         Defect::NoAccess(_) => {
-            "Inserts fail. If the consumer no longer exists, remove its role from the setting \
-             consumer_roles."
+            "Inserts fail. If the role belongs to a consumer that no longer exists, remove the \
+             role from the setting consumer_roles."
         }
         Defect::ClosedDatabase(_) => "Consumers cannot connect.",
         Defect::HarmfulSetting(setting) => &format!(
@@ -174,9 +199,10 @@ fn advice(defect: &Defect, inbox: &QualifiedName, inboxd: &Command) -> Option<St
         Defect::TakenOverByCitus(foreign_keys) => advice_on_citus(foreign_keys, inbox, inboxd),
         Defect::NewerVersion => USE_NEWEST.into(),
         Defect::UnreadablePolicy => format!(
-            "{USE_NEWEST} If that does not help, correct inboxd's line in the comment on the \
-             partition key column. Alternatively, delete that line to restore the last known \
-             policy."
+            "{USE_NEWEST} If that does not help, correct the policy by hand. It is stored in the \
+             comment on the partition key column, in the line that begins with \"Managed by \
+             inboxd:\". Alternatively, delete that line, and the next maintenance run will restore \
+             the last known policy."
         ),
         Defect::MissingKey { .. } => {
             "These statements delete all but one row of each message, and block inserts while they \
@@ -244,8 +270,8 @@ fn advice_on_citus(
             .into()
     } else {
         format!(
-            "An inbox that uses the guard trigger to detect duplicates cannot have a foreign key \
-             to a table that Citus manages, such as a reference table. Drop the foreign key {}",
+            "If the inbox has a foreign key to a Citus table, such as a reference table, Citus \
+             starts to manage the inbox too. Drop the foreign key {}",
             format::list(&names)
         )
     };

@@ -64,8 +64,8 @@ fn stricter_configuration_problem(inbox: &Inbox, inboxd: &Command) -> Option<Pro
     }
     let consequence = match more.keep_while {
         Some(_) => {
-            "This inboxd process removes no partitions until the two keep_while conditions are the \
-             same."
+            "inboxd cannot tell which condition keeps more rows. This inboxd process therefore \
+             removes no partitions until the two keep_while conditions are the same."
         }
         None => {
             "This inboxd process removes a partition only if both the stored policy and the \

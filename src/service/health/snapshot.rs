@@ -23,7 +23,8 @@ pub(crate) struct Snapshot {
     pub(crate) observed_at: Option<DateTime<Utc>>,
     /// True if the latest health check could not read the database, so this data is out of date.
     pub(crate) stale: bool,
-    /// The current problems, the most severe first. Inboxes with the same cause share one problem.
+    /// The current problems, the most severe first. A cause that affects several inboxes is
+    /// reported as one problem.
     pub(crate) problems: Vec<Problem>,
     /// Suggested changes that would reduce the server's work. They do not affect the health status.
     pub(crate) advice: Vec<Advice>,

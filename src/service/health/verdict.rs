@@ -211,8 +211,9 @@ fn failed_redelivery_problem(error: &Error) -> Problem {
     Problem::warning(ProblemKind::TestInsert, summary)
         .detail(
             "New messages are accepted. However, some older rows violate a constraint that was \
-             added as `not valid`. When one of those messages is delivered again, its insert fails \
-             with this error instead of being skipped:",
+             added as `not valid`. When one of those messages is delivered again, inboxd moves its \
+             stored row to today's partition, and PostgreSQL checks the constraint during the \
+             move. The insert then fails with this error instead of being skipped:",
         )
         .caused_by(error)
         .remedy(
@@ -249,7 +250,10 @@ fn wrong_clock_problem(observation: &Observation) -> Option<Problem> {
     let summary =
         format!("The clocks of the database server and the inboxd host differ by {difference}");
     let problem = Problem::warning(ProblemKind::Clock, summary)
-        .detail("inboxd removes no partitions until the clocks agree.")
+        .detail(
+            "A wrong clock could make partitions expire too early, so inboxd removes no partitions \
+             until the clocks agree.",
+        )
         .remedy("Check the time synchronisation of both hosts.");
     Some(problem)
 }

@@ -114,7 +114,7 @@ impl Filter {
 
 /// The progress of building the duplicate filter, a table of message key hashes that speeds up the
 /// check for duplicates. Duplicates are still detected during the build, but inserts are slower
-/// until the filter covers all closed partitions.
+/// until the filter covers all closed partitions, which are those that no longer accept new rows.
 #[derive(Debug, Clone, Copy, Default, Serialize, ToSchema)]
 pub(crate) struct FilterProgress {
     /// The number of closed partitions whose message keys are in the duplicate filter.

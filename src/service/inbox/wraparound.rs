@@ -88,19 +88,22 @@ impl Wraparound {
 
         let remedy = match value {
             Some(value) => format!(
-                "To avoid this, run `alter system set {SETTING} = {value}` and restart the server."
+                "To avoid these vacuums, run `alter system set {SETTING} = {value}` and restart \
+                 the server."
             ),
             None => format!(
-                "No safe value of that setting is high enough to avoid this, because the \
-                 partitions reach an age of {} transactions. A shorter retention period would \
-                 lower that age.",
+                "No safe value of {SETTING} is high enough to avoid these vacuums. The partitions \
+                 reach an age of {} transactions, and a limit that high would leave vacuum too \
+                 little time to prevent wraparound. With a shorter retention period, the \
+                 partitions would be removed at a lower age.",
                 round_number(age)
             ),
         };
         let text = format!(
             "Over the last {}, the server has used transaction IDs at a rate of about {} per day. \
-             At that rate, the partitions of {} will reach {SETTING} ({}) before they are \
-             removed, and PostgreSQL will vacuum them to prevent wraparound. {remedy}",
+             At that rate, the partitions of {} will reach the age limit {SETTING} ({}) before \
+             they are removed. PostgreSQL will then run an anti-wraparound vacuum on each \
+             partition. {remedy}",
             format::rounded(TimeDelta::seconds(self.measured_seconds)),
             round_number(self.transactions_per_day),
             format::list(&inboxes),

@@ -6,26 +6,28 @@ use crate::service::inbox::{Identifier, Inbox, Parent, Publication};
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum SubscriberRisk {
     #[error(
-        "With daily partitions, the publication gains a new table each day. Replication stops on \
-         a subscriber that does not have that table"
+        "With daily partitions, the publication gains a new table each day. Replication stops on a \
+         subscriber that does not have the new table"
     )]
     NewTables,
     #[error(
         "The publication lists individual partitions instead of the inbox table, so a subscriber \
-         does not receive the rows of the other partitions"
+         does not receive the rows of the partitions that are not listed"
     )]
     SingleDays,
     #[error(
         "The publication does not publish deletes. When a duplicate arrives, inboxd can move the \
-         stored row to another partition, and a subscriber then receives that row as a second \
-         insert. This stops replication if the subscriber's table has a primary key"
+         stored row to another partition. PostgreSQL replicates that move as a delete and an \
+         insert, so a subscriber keeps the old row and receives a second insert of the same \
+         message. This stops replication if the subscriber's table has a primary key"
     )]
     NoDeletes,
     #[error(
-        "When a duplicate arrives, inboxd can move the stored row to another partition, which \
-         requires replica identity full. PostgreSQL does not support that replica identity with a \
-         publication's column list or, since version 18, with a generated column. \
-         Updates and inserts of duplicates can fail, or can stop replication on a subscriber"
+        "When a duplicate arrives, inboxd can move the stored row to another partition. \
+         Replicating that move requires replica identity full. PostgreSQL does not support replica \
+         identity full if the publication has a column list or, since version 18, if the table has \
+         a generated column. As a result, updates and inserts of duplicates can fail with an \
+         error, or can stop replication on a subscriber"
     )]
     NoFullIdentity,
 }

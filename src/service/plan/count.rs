@@ -11,7 +11,8 @@ pub(super) fn count_doubled(inbox: &Inbox, now: DateTime<Utc>) -> Option<Step> {
         return None;
     }
 
-    let reason = "duplicates may have been accepted as new messages during a deduplication gap";
+    let reason = "duplicates may have been accepted as new messages while duplicate detection was \
+                  interrupted";
     Some(Step::new(inbox, Phase::Count, Action::CountDoubled, reason))
 }
 

@@ -47,7 +47,8 @@ fn freeze_once_today(inbox: &Inbox, day: Day, today: Day) -> Option<Step> {
 
     let partition = table.name.clone();
     let action = Action::Freeze(Target { partition, range });
-    let reason = "an anti-wraparound vacuum of this partition would cost more later";
+    let reason = "freezing this partition now avoids a later anti-wraparound vacuum, or makes \
+                  that vacuum cheaper";
     Some(Step::new(inbox, Phase::Freeze, action, reason))
 }
 

@@ -41,7 +41,7 @@ pub(super) fn open(inbox: &Inbox, earlier: &[Step], now: DateTime<Utc>) -> Optio
     }
 
     let last_day = format::date(days.last_day.start());
-    let reason = format!("inserts can use the partitions up to and including {last_day}");
+    let reason = format!("allow inserts to use the partitions up to and including {last_day}");
     Some(Step::new(inbox, Phase::Open, Action::Open(days), reason))
 }
 
@@ -84,7 +84,10 @@ fn reason_to_distrust_filter(
 
     let filter = guard.filter.as_ref()?;
     if filter.is_restored(&inbox.parent.partitions) {
-        return Some("the inbox was restored, so its duplicate filter must be rebuilt");
+        return Some(
+            "the duplicate filter was built before the inbox was restored, and must be \
+             rebuilt for the restored partitions",
+        );
     }
 
     // A future day that the filter has recorded has had its reset, and must not cause another.

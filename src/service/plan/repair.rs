@@ -48,7 +48,8 @@ pub(super) fn properties(inbox: &Inbox) -> Vec<Step> {
         let reason = if adjustment.row_security.is_some() {
             "the partition needs the same row-level security setting as the inbox"
         } else if adjustment.table == *inbox.name() {
-            "the inbox is published, and its subscribers need replica identity full"
+            "the inbox is published, and needs replica identity full so that subscribers can \
+             identify updated and deleted rows"
         } else {
             "the partition needs the same replica identity as the inbox"
         };
@@ -111,7 +112,8 @@ mod tests {
             facts.descendant(20).replica_identity = ReplicaIdentity::Full
                 => "the partition needs the same replica identity as the inbox";
             facts.publish()
-                => "the inbox is published, and its subscribers need replica identity full";
+                => "the inbox is published, and needs replica identity full so that \
+                subscribers can identify updated and deleted rows";
         }
     }
 }

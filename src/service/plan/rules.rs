@@ -115,7 +115,9 @@ pub(crate) fn store_policy(inbox: &Inbox) -> Option<Step> {
         Some(old) if old.key != inbox.stored.key => {
             "a column of the message key was renamed".into()
         }
-        Some(old) if old.logins != inbox.stored.logins => "a login role has changed".into(),
+        Some(old) if old.logins != inbox.stored.logins => {
+            "the login role that inboxd has recorded for a consumer role has changed".into()
+        }
         Some(old) if old.removed_until != inbox.stored.removed_until => {
             "record which partitions were removed, so that they are not created again".into()
         }
@@ -174,7 +176,8 @@ mod tests {
             facts.table.name = name("renamed") => "the inbox was renamed from public.inbox";
             facts.change_policy(|stored| stored.key = vec![id("old")])
                 => "a column of the message key was renamed";
-            facts.role("billing").name = id("invoices") => "a login role has changed";
+            facts.role("billing").name = id("invoices") =>
+                "the login role that inboxd has recorded for a consumer role has changed";
             facts.table.policy_comment = Some(reformatted)
                 => "the stored policy was edited by hand";
         }

@@ -39,9 +39,10 @@ impl LockShortage {
 
     pub(crate) fn effect(&self) -> String {
         format!(
-            "Inserting a duplicate of an old message takes up to {} locks. If more than {} such \
-             inserts run at the same time, statements can fail with SQLSTATE 53200 (out of shared \
-             memory)",
+            "Inserting a duplicate of an old message locks every partition and its indexes, which \
+             takes up to {} locks. A longer retention period means more partitions. If more than \
+             {} such inserts run at the same time, the lock table fills up and statements can \
+             fail with SQLSTATE 53200 (out of shared memory)",
             self.locks_per_duplicate, self.duplicates
         )
     }

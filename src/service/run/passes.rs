@@ -337,7 +337,8 @@ impl Run {
             Decision::Force => {
                 tracing::warn!(
                     "{removal}: this step cannot be postponed any longer, and proceeds although a \
-                     standby is busy. It may cancel a query or a dump on that standby"
+                     standby is busy. When the standby replays the step's exclusive lock, it may \
+                     cancel a query or a dump"
                 );
                 true
             }

@@ -73,7 +73,7 @@ const REFUSALS: &[(&str, &str)] = &[
     (
         "(id int unique, twice int generated always as (2 * id) stored);
          create publication whole for table t",
-        "needs a replica identity",
+        "no key as their replica identity",
     ),
     (
         "(id int unique); create function g() returns bool language sql as 'select true from t';
@@ -168,7 +168,7 @@ async fn the_dry_run_opens_with_the_recommendation_the_answer_and_what_is_unchec
         "Recommendation: you do not need inboxd",
         "The definition of public.inbox allows its conversion",
         "Your consumers' statements have not been checked yet",
-        "The adoption itself checks them",
+        "inboxd first observes the statements",
         "pg_stat_statements is not installed",
         end_of_opening,
         "Messages expire after 30 days",
@@ -220,7 +220,7 @@ async fn a_note_appears_only_if_it_applies() {
         .await;
     let after = dry_run().await;
     for text in [
-        "An update does not extend the life of a row",
+        "even if the row was updated recently",
         "Rails",
         "locks public.topics",
     ] {

@@ -12,10 +12,7 @@ async fn a_foreign_key_of_the_inbox_does_not_hold_up_the_referenced_table() {
                   alter table inbox add foreign key (topic) references topics";
     scenario.app.execute(topics).await;
     let plan = scenario.ok(&["plan"]).await.stdout;
-    assert!(
-        plan.contains("briefly locks public.topics"),
-        "{plan}"
-    );
+    assert!(plan.contains("briefly locks public.topics"), "{plan}");
 
     let writer = scenario
         .open_transaction("update topics set name = name where name = 'old'")

@@ -165,7 +165,12 @@ async fn a_move_to_another_server_keeps_every_message_and_the_maintenance() {
     );
     assert_eq!(new.problems().await, [""; 0]);
     let [count] = new.events("count").await.try_into().unwrap();
-    assert!(count.to_string().contains("has 0 messages that were processed twice"), "{count}");
+    assert!(
+        count
+            .to_string()
+            .contains("has 0 messages that were processed twice"),
+        "{count}"
+    );
 }
 
 #[tokio::test]

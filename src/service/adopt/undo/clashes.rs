@@ -83,8 +83,9 @@ pub(super) async fn check_unvalidated_constraints(
         let Some(condition) = condition else {
             findings.push(Finding::change(
                 format!(
-                    "the constraint {name} is `not valid`, so it may reject a row that the undo \
-                     moves"
+                    "the constraint {name} is `not valid`, so existing rows may violate it. \
+                     PostgreSQL would reject such a row when the undo moves it to another \
+                     partition"
                 ),
                 "Validate the constraint. Alternatively, drop it and add it again after the undo",
             ));

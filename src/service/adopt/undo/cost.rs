@@ -59,7 +59,7 @@ impl Moves {
         vec![
             format!(
                 "{rows} must be moved into one partition. Expect this to take about {time} and to \
-                 need up to {space} of disk space. The amount of WAL will be larger than that."
+                 need up to {space} of disk space. The move will write more than {space} of WAL."
             ),
             "Consumers can continue during the undo, but inserts can be slower. An update of a row \
              that is being moved fails with a serialisation failure (SQLSTATE 40001), and must be \

@@ -104,8 +104,9 @@ impl Expected {
             let keys = self.table.of_kind(Kind::Key);
             let names: Vec<&str> = keys.map(|key| key.name.as_str()).collect();
             notes.push(format!(
-                "inboxd has no record of an ordinary table from before this inbox, so the table \
-                 gets the keys that its partitions have: {}.",
+                "inboxd has no record of an ordinary table that preceded this inbox, so there are \
+                 no original keys to restore. The table gets the keys that its partitions have: \
+                 {}.",
                 names.join(", ")
             ));
         }
@@ -113,7 +114,8 @@ impl Expected {
             let identity = self.replica_identity();
             notes.push(format!(
                 "The table gets the replica identity `{identity}`. inboxd cannot tell whether one \
-                 of your migrations has set a different one, so check that this is correct."
+                 of your migrations has set a different one, so check that `{identity}` is \
+                 correct."
             ));
         }
         notes

@@ -83,8 +83,8 @@ impl Original {
         let mut original: Self = serde_json::from_str(&record).map_err(|error| {
             Error::refused(
                 format!("the comment on the trigger inboxd_guard cannot be read: {error}"),
-                "This comment records the keys of the original table. Restore it from a dump, or \
-                 remove it, in which case the undo gives the keys new names",
+                "This comment records the keys of the original table. Restore the comment from a \
+                 dump, or remove it. Without the comment, the undo gives the keys new names",
             )
         })?;
 

@@ -208,10 +208,13 @@ pub(super) fn check_publications(source: &Source) -> Option<Finding> {
     }
     let names = format::list(&source.publications);
     Some(Finding::change(
-        format!("the publication {names} would send each moved row as a delete and an insert"),
+        format!(
+            "the publication {names} would send each moved row as a delete and an insert when \
+             the undo moves all rows into one partition"
+        ),
         "A PostgreSQL subscriber handles this correctly, but a change data capture tool may \
          mistake the insert for a new message. Remove the table from the publication, or accept \
-         this with --accept-moves",
+         these events with --accept-moves",
     ))
 }
 
@@ -245,7 +248,8 @@ fn check_day_can_be_dropped(day: &Partition) -> Option<Finding> {
         )),
         _ if day.is_removing() => None,
         Stage::Detaching(_) | Stage::Detached(_) => Some(finding(
-            "was detached by hand, so its messages would be lost",
+            "was detached by hand, so its messages would be lost: the undo takes rows only from \
+             attached partitions",
             "Run `inboxd status` to see how to attach the partition again, or how to accept the \
              loss",
         )),
@@ -260,8 +264,12 @@ fn check_day_can_be_dropped(day: &Partition) -> Option<Finding> {
 fn explain_after_triggers(triggers: &[TableObject]) -> Finding {
     let names = refusals::list_names(triggers);
     Finding::change(
-        format!("the trigger {names} would fire for each moved row"),
-        "Drop the trigger and create it again after the undo, or accept this with --accept-moves",
+        format!(
+            "the trigger {names} would fire for each moved row when the undo moves all rows \
+             into one partition"
+        ),
+        "Drop the trigger and create it again after the undo, or let the trigger fire by adding \
+         --accept-moves",
     )
 }
 

@@ -164,8 +164,10 @@ async fn require_free_names(session: &mut Session, inbox: &Inbox) -> Result<()> 
     };
     let name = inbox.name();
     let schema = inbox.object_names().prefix.schema;
-    let message =
-        format!("{other} already uses the object names that {name} needs in the schema {schema}");
+    let message = format!(
+        "{other} already uses names in the schema {schema} that {name} needs for its \
+         partitions, indexes or functions"
+    );
     Err(Error::refused(message, CHOOSE_ANOTHER))
 }
 

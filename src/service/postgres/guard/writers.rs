@@ -84,7 +84,9 @@ async fn wait_while(
             return Ok(());
         }
         if Instant::now() > deadline {
-            let message = "a transaction that uses the inbox is still open";
+            let message = "a transaction that uses the inbox is still open, and this step must \
+                           wait for it because it may be using the previous version of the guard \
+                           trigger";
             return Err(Error::new(ErrorKind::Busy, message)
                 .with_hint("The next maintenance run will try again"));
         }

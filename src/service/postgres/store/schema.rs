@@ -78,7 +78,8 @@ impl ControlSchema {
         let is_being_restored = !self.has_keys && TABLES.iter().any(|table| self.has_table(table));
         if is_being_restored {
             return Err(Error::refused(
-                "the database is being restored: the schema inboxd has no primary keys yet",
+                "the database is being restored: the tables in the schema inboxd exist, but have \
+                 no primary keys yet",
                 "Wait for the restore to finish",
             ));
         }
