@@ -290,7 +290,8 @@ impl Adoption {
 
     /// Explains what is still unchecked about the consumers, and what the watch will check.
     fn explain_watch(&self, source: &Source, visibility: &Visibility<'_>) -> String {
-        if source.is_unused {
+        let length = self.watch_length(source);
+        if source.is_unused && length.is_none() {
             return "Your consumers' statements have not been observed. The table has never had a \
                     row, so inboxd assumes that it has no consumers yet, and skips that check."
                 .into();
@@ -300,12 +301,16 @@ impl Adoption {
             Some(_) => "have so far been checked only in pg_stat_statements",
             None => "have not been checked yet",
         };
-        let mut text = match self.watch_length(source) {
+        let or_if_idle = if source.is_unused {
+            ""
+        } else {
+            ", or if no insert arrives"
+        };
+        let mut text = match length {
             Some(length) => format!(
                 "Your consumers' statements {checked}. When you adopt the table, inboxd first \
-                 observes the statements that the table receives. By default, the adoption stops \
-                 if a statement would fail on an inbox, or if no insert arrives within {} s \
-                 (--watch).",
+                 observes the statements that the table receives for {} s (--watch). By default, \
+                 the adoption stops if a statement would fail on an inbox{or_if_idle}.",
                 length.as_secs()
             ),
             None => format!(

@@ -43,10 +43,11 @@ pub(super) fn check_table(table: &Parent, source: &Source) -> Vec<Finding> {
 
     if table.forces_row_security {
         let cause = Defect::ForcedRowSecurity.to_string();
-        found.push(Finding::refusal(
-            cause,
-            "Run `alter table … no force row level security`",
-        ));
+        let stop = sql!(
+            "alter table {table} no force row level security",
+            table = &table.name
+        );
+        found.push(Finding::refusal(cause, format!("Run `{stop}`")));
     }
     // An interrupted adoption has added the column itself.
     if table.day_column().is_some() && source.progress.is_none() {

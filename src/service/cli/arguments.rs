@@ -430,11 +430,13 @@ impl Command {
         }
     }
 
-    /// Whether the output is an SQL script, which a line break in a comment would damage.
-    pub(super) fn prints_sql(&self) -> bool {
+    /// Whether the output is an SQL script or stored data, which wrapping would damage.
+    pub(super) fn prints_verbatim(&self) -> bool {
         matches!(
             self,
-            Self::Init { dry_run: true, .. } | Self::Adopt(Adopt { sql: true, .. })
+            Self::Init { dry_run: true, .. }
+                | Self::Adopt(Adopt { sql: true, .. })
+                | Self::Message { .. }
         )
     }
 

@@ -54,7 +54,7 @@ async fn execute_once(arguments: &Arguments, stop: &CancellationToken) -> Result
     };
     if arguments.json {
         print_verbatim(&output.json)?;
-    } else if arguments.command.prints_sql() {
+    } else if arguments.command.prints_verbatim() {
         print_verbatim(&output.text)?;
     } else {
         print_text(&output.text)?;

@@ -112,7 +112,7 @@ fn wrapped_for(stream: &impl IsTerminal, text: &str) -> String {
     }
 }
 
-/// Prints JSON or a script to standard output, with exactly one line break at its end.
+/// Prints JSON, a script or data to standard output, with exactly one line break at its end.
 pub(super) fn print_verbatim(text: &str) -> Result<()> {
     match writeln!(std::io::stdout(), "{}", text.trim_end()) {
         // A closed pipe is not an error: it is normal in `inboxd plan | head`.

@@ -209,14 +209,17 @@ fn policy_rows(shown: &InboxPolicy) -> [(&'static str, String); 8] {
             .collect();
         names.join(", ")
     };
-    let keep_while = policy.keep_while.as_deref().unwrap_or("-");
+    let keep_while = match &policy.keep_while {
+        Some(condition) => format!("`{condition}`"),
+        None => "-".into(),
+    };
     [
         ("retention", retention),
         ("ahead", format::count(policy.ahead, "day")),
         ("removal_delay", format::duration(policy.removal_delay)),
         ("on_expiry", policy.on_expiry.to_string()),
         ("consumer_roles", roles),
-        ("keep_while", keep_while.into()),
+        ("keep_while", keep_while),
         ("partition_by", shown.partition_by.to_string()),
         ("partition_schema", policy.partition_schema.to_string()),
     ]

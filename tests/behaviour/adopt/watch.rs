@@ -289,7 +289,7 @@ async fn a_table_that_gets_no_insert_is_not_adopted_until_the_operator_skips_the
 
     let dry_run = adopt(&scenario, &["--dry-run"]).await.success().stdout;
     assert!(
-        dry_run.contains("if no insert arrives within 60 s"),
+        dry_run.contains("for 60 s (--watch)") && dry_run.contains("if no insert arrives"),
         "{dry_run}"
     );
 

@@ -241,7 +241,10 @@ async fn the_status_says_that_the_uuid_v7_ids_of_a_lost_day_are_refused() {
     scenario.app.execute(&drop).await;
     assert_eq!(attempt(&scenario.app, insert).await, Err("23514".into()));
     let status = scenario.inboxd(&["status"]).run().await;
-    assert!(status.stdout.contains("refused"), "{status:?}");
+    assert!(
+        status.stdout.contains("such ids are rejected"),
+        "{status:?}"
+    );
 }
 
 #[tokio::test]

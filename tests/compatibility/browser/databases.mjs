@@ -18,7 +18,7 @@ try {
 
   await follow(page, 'article a:text("shard_001")', '/databases/shard_001/');
   assert.match(await page.textContent('header'), /shard_001/);
-  assert.match(await page.textContent('article'), /connect to 127[^]*Check that the server runs/);
+  assert.match(await page.textContent('article'), /connect to 127[^]*server is running/);
   await inspect(page, 'database-down');
 
   await follow(page, 'text=All databases', '/');

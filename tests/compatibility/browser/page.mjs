@@ -26,7 +26,7 @@ try {
   await page.waitForSelector('dd:has-text("2027-03-01")');
   await inspect(page, 'message');
   await press(page, 'text=Forget…', 'was deleted from the inbox', 'replay');
-  await page.waitForSelector('.notice:has-text("unknown")');
+  await page.waitForSelector('.notice:has-text("no message with this key")');
 
   await follow(page, '.home', '/');
   const incident = 'alter table inbox disable trigger inboxd_guard; truncate inbox';

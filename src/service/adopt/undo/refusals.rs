@@ -86,7 +86,8 @@ async fn check_create_privileges(session: &mut Session, inbox: &Inbox) -> Result
 /// The finding for an inbox that has no day which could take all rows.
 pub(super) fn explain_missing_target() -> Finding {
     Finding::change(
-        "the inbox has no partition that could become the ordinary table",
+        "an undo turns one of the partitions into the ordinary table, but the inbox has no \
+         suitable partition",
         "Run `inboxd status` to see how to fix this",
     )
 }
@@ -255,7 +256,7 @@ fn check_day_can_be_dropped(day: &Partition) -> Option<Finding> {
         )),
         Stage::Attached if day.marker.is_none() => Some(finding(
             "lacks the comment that marks it as managed by inboxd, so the undo would not drop it",
-            "Give the partition the comment 'Managed by inboxd', or detach it",
+            "Give the partition the comment `Managed by inboxd`, or detach it",
         )),
         Stage::Attached => None,
     }

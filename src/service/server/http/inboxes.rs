@@ -189,7 +189,7 @@ pub(super) async fn acknowledge_policy(
     Ok(StatusCode::NO_CONTENT)
 }
 
-/// Clears the warning about a publication, by confirming that its subscribers ignore the inbox.
+/// Clears the warning about a publication, by confirming that all of its readers ignore the inbox.
 #[utoipa::path(
     post, path = "/v1/inboxes/{name}/publications/{publication}/acknowledge",
     params(("name" = String, Path), ("publication" = String, Path)),

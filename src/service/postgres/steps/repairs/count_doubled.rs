@@ -69,7 +69,7 @@ fn count_event(inbox: &Inbox, messages: i64) -> Event {
     let name = inbox.name();
     let verb = if messages == 1 { "was" } else { "were" };
     let description = format!(
-        "Counted after a deduplication gap: {} has {} that {verb} processed twice",
+        "Duplicate detection was interrupted, and {} has {} that {verb} processed twice",
         name.short(),
         format::count(messages, "message")
     );
