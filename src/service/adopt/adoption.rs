@@ -237,8 +237,8 @@ impl Adoption {
                 return Err(self.stopped_inserts_error(&inbox, max_silence));
             }
             Ok(false) => {
-                "no insert has succeeded since the conversion, but inserts were too infrequent \
-                 during the observation period to expect one"
+                "no insert has succeeded since the conversion, but this may be normal, because \
+                 inserts were already infrequent before the conversion"
                     .into()
             }
             Err(error) => error.to_string(),
@@ -290,9 +290,10 @@ impl Adoption {
 
     /// Explains what is still unchecked about the consumers, and what the watch will check.
     fn explain_watch(&self, source: &Source, visibility: &Visibility<'_>) -> String {
-        if source.is_unused {
+        let length = self.watch_length(source);
+        if source.is_unused && length.is_none() {
             return "Your consumers' statements have not been observed. The table has never had a \
-                    row, so the adoption needs no observation period."
+                    row, so inboxd assumes that it has no consumers yet, and skips that check."
                 .into();
         }
 
@@ -300,11 +301,16 @@ impl Adoption {
             Some(_) => "have so far been checked only in pg_stat_statements",
             None => "have not been checked yet",
         };
-        let mut text = match self.watch_length(source) {
+        let or_if_idle = if source.is_unused {
+            ""
+        } else {
+            ", or if no insert arrives"
+        };
+        let mut text = match length {
             Some(length) => format!(
-                "Your consumers' statements {checked}. The adoption itself checks them, by \
-                 observing the table before the conversion. By default, the adoption stops if a \
-                 statement would fail on an inbox, or if no insert arrives within {} s (--watch).",
+                "Your consumers' statements {checked}. When you adopt the table, inboxd first \
+                 observes the statements that the table receives for {} s (--watch). By default, \
+                 the adoption stops if a statement would fail on an inbox{or_if_idle}.",
                 length.as_secs()
             ),
             None => format!(
