@@ -548,7 +548,8 @@ impl Inbox {
             match message.id.created_at() {
                 Some(time) if time < now - retention => {
                     let reason = "the time in the message id is older than the inbox's retention \
-                        period, so the message may already have been processed";
+                        period, so the inbox may no longer have a record of whether the message \
+                        was already processed";
                     return Err(Failure::reject(reason).into());
                 }
                 Some(time) if time < now + TimeDelta::days(1) => {}

@@ -48,8 +48,8 @@ impl MessageId {
         if id.trim().is_empty() || is_placeholder {
             return Err(InvalidId {
                 value: id,
-                reason: "it is blank or a placeholder, so unrelated messages without an id would \
-                         be mistaken for duplicates",
+                reason: "it is blank or a placeholder UUID. Producers send such a value when a \
+                    message has no id, so unrelated messages would be mistaken for duplicates",
             });
         }
         Ok(Self(id))

@@ -77,9 +77,11 @@ async fn check_at_start(settings: &mut Settings) -> Result<(), Error> {
         Ok(Protection::Unchecked) => {
             tracing::warn!(
                 inbox = %settings.inbox.target.name,
-                "the database has no schema inboxd, so the consumer cannot check that only one \
-                 service uses this inbox; a second service would skip the messages of the first as \
-                 duplicates, so give each service its own inbox"
+                "the consumer cannot check whether another application uses this inbox, because \
+                 the schema inboxd, where consumers register their names, does not exist. The \
+                 consumer will still process messages. Make sure that each application has its \
+                 own inbox, because applications that share an inbox skip each other's messages \
+                 as duplicates"
             );
             Ok(())
         }

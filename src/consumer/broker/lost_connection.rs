@@ -30,7 +30,10 @@ pub(super) async fn diagnose(pool: &PgPool, mut error: Error, duration: Duration
     let may_have_missed_reason = uses_unix_socket(pool) && is_unexplained_loss(&error);
     match limit {
         Some(limit) if may_have_missed_reason && duration >= limit => {
-            let reason = format!("the server ended the session after its time limit of {limit:?}");
+            let reason = format!(
+                "PostgreSQL ended the session after {limit:?}, which is the limit set by \
+                 idle_in_transaction_session_timeout or transaction_timeout"
+            );
             Error::new(ErrorKind::TimedOut, reason)
         }
         Some(_) | None => error,

@@ -54,18 +54,18 @@ pub(super) async fn register(
 }
 
 fn missing_privilege_error() -> Error {
-    let reason = "the consumer's role lacks the privilege to call inboxd.register_consumer, the \
-        function that checks that no other service uses the inbox. Run `inboxd run` to grant the \
-        privilege again";
+    let reason = "the consumer's role lacks the privilege to call inboxd.register_consumer. The \
+        consumer needs this function to check that no other application uses the inbox. Run \
+        `inboxd run` to grant the privilege again";
     Error::new(ErrorKind::Blocked, reason)
 }
 
 fn shared_inbox_error(settings: &Settings, other: &str) -> Error {
     Error::misconfigured(format!(
         "the consumer {:?} cannot share the inbox {} with the consumer {other:?}, because each \
-         would skip the other's messages as duplicates. The service that is new to this inbox \
+         would skip the other's messages as duplicates. The application that is new to this inbox \
          needs its own inbox. Alternatively, use an inbox whose message key includes a column \
-         `consumer`. If the two services never receive the same message, give both the same \
+         `consumer`. If the two applications never receive the same message, give both the same \
          consumer name. If you are renaming {other:?}, stop that consumer and delete its row from \
          inboxd.consumers",
         settings.name, settings.inbox.target.name

@@ -33,7 +33,7 @@ pub(super) async fn await_database<T>(
 }
 
 pub(super) fn database_timeout_error(limit: Duration) -> Error {
-    let reason = format!("the server did not respond within {limit:?}");
+    let reason = format!("PostgreSQL did not respond within {limit:?}");
     Error::new(ErrorKind::Unavailable, reason)
 }
 

@@ -372,9 +372,9 @@ impl Worker<'_> {
             return;
         };
         let remedy = if failed.has_reached_handler {
-            "Either a service that the handler needs has an outage, or only bad messages are left. \
-             To move bad messages to the dead-letter queue, return Failure::reject from the \
-             handler, or"
+            "Either the handler depends on a system that is unavailable, or all remaining \
+             messages are ones that the handler cannot process. To move such messages to the \
+             dead-letter queue, return Failure::reject from the handler, or"
         } else {
             "The last message failed before the handler was called, so check the consumer's \
              IdSource, the functions passed to ordered_by and with_column, and the inbox's \

@@ -188,7 +188,7 @@ fn check_columns_exist(table: &Parent, wanted: &[Identifier]) -> Result<(), Find
     };
     let names: Vec<&String> = table.columns.iter().map(|column| &column.name.0).collect();
     let cause = format!(
-        "name number {} in --key is not one of the table's columns {}",
+        "the name at position {} in the --key list is not one of the table's columns {}",
         position + 1,
         format::tuple(&names)
     );

@@ -114,7 +114,7 @@ async fn check_and_record(context: &Context) -> Result<Snapshot> {
         let mut session = context.database.connect().await?;
         // The result of the command matters more than its history, as when the disk is full.
         if let Err(error) = problems.record(&mut session).await {
-            tracing::warn!(%error, "could not write the history");
+            tracing::warn!(%error, "could not record the current problems in the history");
         }
     }
     Ok(snapshot)

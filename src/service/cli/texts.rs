@@ -134,7 +134,9 @@ fn step_line(record: &StepRecord) -> String {
     match &record.outcome {
         StepOutcome::Done => format!("{step}: {}\n", step.reason),
         StepOutcome::Failed(error) => format!("{step}: FAILED: {error}\n"),
-        StepOutcome::Postponed => format!("{step}: postponed, because a standby server is busy\n"),
+        StepOutcome::Postponed => {
+            format!("{step}: postponed, because the removal could cancel a query on a standby\n")
+        }
         StepOutcome::Kept(_) => format!("{} {KEPT}\n", step.table()),
     }
 }
@@ -291,9 +293,9 @@ fn health_report(snapshot: &Snapshot, inboxes_text: &str) -> String {
     if !snapshot.untested.is_empty() {
         let names = list(&snapshot.untested);
         text += &format!(
-            "No test insert was sent to {names} to confirm that duplicates are detected. inboxd \
-             sends a test insert only if it is connected as the owner of the inbox, and row-level \
-             security is not forced.\n"
+            "inboxd has not tested whether duplicates are detected in {names}. The test inserts a \
+             stored message again and rolls the insert back. inboxd runs the test only if it is \
+             connected as the owner of the inbox, and row-level security is not forced.\n"
         );
     }
     if let Some(pause) = &snapshot.paused {

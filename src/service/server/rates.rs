@@ -220,9 +220,15 @@ fn why_uncounted(inbox: &Inbox, observation: &Observation) -> Option<&'static st
     } else if observation.server.is_read_only {
         Some("Inserts are not counted on a read-only server.")
     } else if inbox.is_pinned() {
-        Some("Not counted while the inbox is converted back, because moved rows count as inserts.")
+        Some(
+            "Message rates are unavailable while the inbox is being converted back to an ordinary \
+             table. The conversion moves rows, which would be mistaken for new messages.",
+        )
     } else if inbox.parent.is_distributed() {
-        Some("Not counted, because Citus keeps these statistics on its worker nodes.")
+        Some(
+            "Message rates are unavailable, because Citus keeps the statistics of a distributed \
+             table on its worker nodes.",
+        )
     } else {
         None
     }

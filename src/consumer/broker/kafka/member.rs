@@ -206,7 +206,7 @@ impl Poller {
                 partition = partition.number,
                 offset = message.offset(),
                 "the log of a Kafka partition was truncated; the consumer group continues from \
-                 this offset"
+                 the offset shown in this log line"
             );
         }
         if tracked.place.begins_segment() {

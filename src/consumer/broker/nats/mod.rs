@@ -216,8 +216,9 @@ impl NatsSource {
         if info.config.max_deliver > 0 {
             let reason = format!(
                 "the JetStream consumer {name:?} has max_deliver set to {}, which can lose \
-                 messages because each restart counts towards that limit; remove max_deliver from \
-                 the consumer",
+                 messages. Each restart of your process causes unacknowledged messages to be \
+                 delivered again, and JetStream stops delivering a message that has reached \
+                 max_deliver. Remove max_deliver from the JetStream consumer",
                 info.config.max_deliver
             );
             return Err(SourceError::permanent(reason));
@@ -245,8 +246,8 @@ impl NatsSource {
 
         if stream == self.stream && subjects::consumer_receives(config, subject) {
             return Err(self.subject_error(
-                "is one that this JetStream consumer receives, so it would receive its own dead \
-                 letters; choose another subject",
+                "is among the subjects of this JetStream consumer, so the consumer would receive \
+                 its own dead letters; choose another subject",
             ));
         }
         Ok(())

@@ -156,10 +156,10 @@ impl RabbitSource {
     fn check_queue_allows_order(&self, demand: Demand) -> Result<(), SourceError> {
         if demand.is_ordered && self.delivery_limit.is_some() {
             return Err(SourceError::permanent(format!(
-                "ordered_by needs a queue without a delivery limit, because restarts of the \
-                 consumer could otherwise make RabbitMQ drop waiting messages; declare the queue \
-                 {:?} with x-delivery-limit = -1, and then call \
-                 RabbitSource::without_delivery_limit",
+                "ordered_by needs a queue without a delivery limit, because each restart of the \
+                 consumer returns its waiting messages to the queue, and RabbitMQ drops a message \
+                 that has been returned more often than the limit allows; declare the queue {:?} \
+                 with x-delivery-limit = -1, and then call RabbitSource::without_delivery_limit",
                 self.address.queue
             )));
         }

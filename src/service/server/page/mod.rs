@@ -169,11 +169,11 @@ impl OverviewPage<'_> {
         if snapshot.stale {
             let time = observed_at.format("%H:%M:%S");
             format!(
-                "Affected inboxes: {affected} of {all}. This page shows the last known state, \
+                "Failing inboxes: {affected} of {all}. This page shows the last known state, \
                  from {time} UTC."
             )
         } else if affected > 0 {
-            format!("Affected inboxes: {affected} of {all}.")
+            format!("Failing inboxes: {affected} of {all}.")
         } else if all == 0 {
             "No inbox was found in this database.".into()
         } else if all == 1 {

@@ -88,7 +88,7 @@ fn runway_label(inboxes: &[InboxView], end: DateTime<Utc>) -> String {
         .filter(|partition| partition.state == PartitionState::Missing)
         .any(|partition| partition.from.is_some_and(|from| from >= before_end));
     if is_day_missing {
-        format!("of partitions left; none for {}", date(after_end))
+        format!("of partitions left; no partition for {}", date(after_end))
     } else {
         format!("of partitions left, until {}", date(before_end))
     }
