@@ -110,7 +110,8 @@ async fn run_schemathesis(service: &Service, day: &str) {
         .env("PYTHONPATH", "/var/tmp/inboxd-schemathesis")
         .current_dir(service.folder())
         .kill_on_drop(true);
-    let output = timeout(PATIENCE * 3, schemathesis.output())
+    // Generating the requests takes minutes of CPU time on a busy machine. This only ends a hang.
+    let output = timeout(PATIENCE * 15, schemathesis.output())
         .await
         .expect("it ends")
         .unwrap();

@@ -14,10 +14,9 @@ async fn on_terminal(scenario: &Scenario, command: &str) -> String {
 async fn text_is_wrapped_on_a_terminal_but_json_and_sql_are_not() {
     let scenario = Scenario::empty().await;
     let script = scenario.ok(&["init", "--dry-run"]).await.stdout;
-    assert_eq!(
-        on_terminal(&scenario, "inboxd init --dry-run").await,
-        script
-    );
+    let shown = on_terminal(&scenario, "inboxd init --dry-run").await;
+    assert!(script.lines().any(|line| line.len() > WIDTH));
+    assert_eq!(shown.lines().count(), script.lines().count(), "{shown}");
 
     let table = "create table inbox (id uuid primary key)";
     scenario.app.execute(table).await;

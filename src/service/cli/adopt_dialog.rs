@@ -208,7 +208,7 @@ async fn prepare_undo(context: &Context, options: &Adopt) -> Result<Undo> {
 fn summarize(adoption: &Adoption, plan: &AdoptionPlan) -> String {
     let mut text = readiness_text(adoption, plan);
     if let Some(watch) = &plan.watch {
-        text += &format!(" {watch}");
+        text += &format!("\n\n{watch}");
     }
     text += &format!("\n{}", plan.report.findings_text());
     if plan.report.is_ready() && !plan.consequences.is_empty() {
@@ -251,7 +251,7 @@ fn readiness_text(adoption: &Adoption, plan: &AdoptionPlan) -> String {
 fn explain_adoption(adoption: &Adoption, plan: &AdoptionPlan, options: &Adopt) -> String {
     let mut text = String::new();
     if let Some(worth) = &plan.worth {
-        text += &format!("Recommendation: {} ", worth.recommendation);
+        text += &format!("Recommendation: {}\n\n", worth.recommendation);
     }
     text += &summarize(adoption, plan);
     text += &plan.report.notes_text();
@@ -275,7 +275,7 @@ fn explain_adoption(adoption: &Adoption, plan: &AdoptionPlan, options: &Adopt) -
 fn explain_steps(plan: &AdoptionPlan, options: &Adopt) -> String {
     let mut text = String::from("\nSteps:\n");
     for (index, step) in plan.steps.iter().enumerate() {
-        text += &format!("  {}. {}", index + 1, step.title);
+        text += &format!("  {}.  {}", index + 1, step.title);
         if step.is_exclusive {
             text += &format!(
                 " (inserts wait for up to {} ms per attempt)",

@@ -13,6 +13,7 @@ use crate::service::{
     health::{InboxView, Problem, Snapshot, Status},
     inbox::{Day, Inbox, PartitionBy, QualifiedName},
     inspect,
+    plan::Action,
     postgres::{
         Event, RunRecord, StepRecord,
         ddl::default_table::{NO_CONFLICT_TARGET, example_insert_sql},
@@ -93,10 +94,13 @@ pub(super) fn run(run: &RunRecord, snapshot: &Snapshot) -> String {
     steps + &health_after_run(snapshot)
 }
 
-/// Like [`run`], but lists only the steps that have failed, or whose day `keep_while` has kept.
+/// Like [`run`], but lists only the steps that have changed the policy or have failed, or whose
+/// day `keep_while` has kept.
 pub(super) fn run_in_brief(run: &RunRecord, snapshot: &Snapshot) -> String {
-    let with_error = run.steps.iter().filter(|record| record.error().is_some());
-    let steps: String = with_error.map(step_line).collect();
+    let is_notable = |record: &&StepRecord| {
+        record.step.action == Action::StorePolicy || record.error().is_some()
+    };
+    let steps: String = run.steps.iter().filter(is_notable).map(step_line).collect();
     steps + &health_after_run(snapshot)
 }
 
@@ -151,10 +155,7 @@ fn status_table(inboxes: &[InboxView]) -> String {
     // Writing to a vector cannot fail.
     let mut table = TabWriter::new(Vec::new());
     if !inboxes.is_empty() {
-        let _ = writeln!(
-            table,
-            "INBOX\tSTATUS\tKEY\tRETENTION\tSIZE\tPARTITIONS LEFT\tHOLDS"
-        );
+        let _ = writeln!(table, "INBOX\tSTATUS\tKEY\tRETENTION\tSIZE\tAHEAD\tHOLDS");
     }
     for inbox in inboxes {
         let _ = writeln!(table, "{}", status_cells(inbox).join("\t"));

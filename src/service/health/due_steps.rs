@@ -72,8 +72,12 @@ impl<'a> DueSteps<'a> {
     /// Adds to a problem why maintenance has not fixed it (a pause or an error), and the remedy.
     pub(super) fn with_cause_and_remedy(&self, phase: Phase, problem: Problem) -> Problem {
         if let Some(pause) = &self.observation.pause {
+            let detail = match pause.reason.as_str() {
+                "" => "Maintenance is paused.".into(),
+                reason => format!("Maintenance is paused: {reason}"),
+            };
             return problem
-                .detail(format!("Maintenance is paused: {}", pause.reason))
+                .detail(detail)
                 .remedy(format!("Run {}.", self.inboxd.with("resume")));
         }
 

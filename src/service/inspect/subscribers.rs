@@ -24,10 +24,10 @@ pub(crate) enum SubscriberRisk {
     NoDeletes,
     #[error(
         "When a duplicate arrives, inboxd can move the stored row to another partition. \
-         Replicating that move requires replica identity full. PostgreSQL does not support replica \
-         identity full if the publication has a column list or, since version 18, if the table has \
-         a generated column. As a result, updates and inserts of duplicates can fail with an \
-         error, or can stop replication on a subscriber"
+         Replicating that move requires replica identity full. PostgreSQL does not support that \
+         setting if the publication has a column list. Since version 18, a generated column in the \
+         table prevents it too. As a result, any update and the insert of any duplicate can fail \
+         with an error, or can stop replication on a subscriber"
     )]
     NoFullIdentity,
 }

@@ -110,6 +110,14 @@ async fn grants_checks_keys_policies_and_sequences_follow_to_the_new_days() {
 }
 
 #[tokio::test]
+async fn a_repeated_adoption_prints_its_change_of_the_policy() {
+    let scenario = table_with_a_message().await;
+    scenario.ok(&["adopt", "--yes", "--retention=7d"]).await;
+    let text = scenario.ok(&["adopt", "--retention=9d"]).await.stdout;
+    assert!(text.contains("from 7 days to 9 days"), "{text}");
+}
+
+#[tokio::test]
 async fn an_interrupted_adoption_has_no_deadline() {
     let scenario = table_with_a_message().await;
     let plan = scenario.ok(&["adopt", "--dry-run", "--json"]).await.json();
