@@ -5,7 +5,9 @@ use crate::support::scenario::Scenario;
 const WIDTH: usize = 70;
 
 async fn on_terminal(scenario: &Scenario, command: &str) -> String {
-    let script = format!("script --quiet --command 'stty cols {WIDTH}; {command}' /dev/null");
+    // A terminal without rows counts as one of unknown size.
+    let resize = format!("stty rows 24 cols {WIDTH}");
+    let script = format!("script --quiet --command '{resize}; {command}' /dev/null");
     let output = scenario.shell(&script, &[]).await;
     String::from_utf8(output.stdout).unwrap().replace('\r', "")
 }
