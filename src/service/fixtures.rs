@@ -50,6 +50,8 @@ pub(crate) struct Facts {
     /// The policy as the last run recorded it.
     pub(crate) copy: Option<StoredPolicy>,
     pub(crate) conditions: Conditions,
+    /// The configuration of the process.
+    pub(crate) scope: Scope,
 }
 
 impl Facts {
@@ -127,6 +129,7 @@ impl Facts {
             detached: Vec::new(),
             copy: Some(stored_policy()),
             conditions: Conditions::at(at(22, 12)),
+            scope: Scope::default(),
         }
     }
 
@@ -159,7 +162,13 @@ impl Facts {
             partitions: [(stored_policy().id, self.rows.clone())].into(),
             ..Remembered::default()
         };
-        inspect::discover(candidates, remembered, named, self.conditions.now)
+        inspect::discover(
+            candidates,
+            remembered,
+            named,
+            &self.scope,
+            self.conditions.now,
+        )
     }
 
     pub(crate) fn inbox(&self) -> Inbox {
@@ -240,6 +249,10 @@ impl Facts {
         let mut stored = self.table.stored_policy().unwrap();
         change(&mut stored);
         self.table.policy_comment = Some(stored.to_comment(None));
+    }
+
+    pub(crate) fn configure_retention(&mut self, days: u32) {
+        self.scope.settings.push(retention(days));
     }
 
     /// Changes the guard's state as a run would, so that the guard has no defect.
@@ -333,6 +346,14 @@ pub(crate) fn day(number: u32) -> Day {
 /// The full hour on a day of December 2026, in UTC.
 pub(crate) fn at(number: u32, hour: i64) -> DateTime<Utc> {
     day(number).start() + TimeDelta::hours(hour)
+}
+
+/// Settings that have only a retention.
+pub(crate) fn retention(days: u32) -> Settings {
+    Settings {
+        retention: Some(days * DAY),
+        ..Settings::default()
+    }
 }
 
 pub(crate) fn id(name: &str) -> Identifier {

@@ -191,11 +191,8 @@ fn invocation() -> Command {
 
 async fn prepare_undo(context: &Context, options: &Adopt) -> Result<Undo> {
     let name = choose_table(context, options).await?;
-    let mut context = context.clone().limited_to(Some(name.clone()));
-    // An undo must not change the policy.
-    context.scope.settings = Default::default();
     Ok(Undo {
-        context,
+        context: context.clone().limited_to(Some(name.clone())),
         name,
         lock_timeout: options.lock_timeout,
         accepts_moves: options.accept_moves,

@@ -240,7 +240,8 @@ async fn adopt(context: &Context, options: &Adopt, arguments: &Arguments) -> Res
     }
     if options.cancel {
         let context = adopt_dialog::cancel_undo(context, options).await?;
-        return run_and_check(&context).await;
+        let record = run::run_after_repair(&context, run::log_progress).await?;
+        return check_after_run(&context, &record, exit_code::of_run).await;
     }
     if options.undo {
         return adopt_dialog::undo(context, options).await;

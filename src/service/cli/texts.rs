@@ -236,18 +236,8 @@ fn policy_section(shown: &InboxPolicy) -> String {
     for (name, value) in policy_rows(shown) {
         text += &format!("  {name:SETTING_WIDTH$}{value}\n");
     }
-    if shown.is_loosened {
-        text += "WARNING This policy keeps less data than the previous one. To give you time to \
-                 revert the change, the removal delay (the time for which expired partitions are \
-                 kept) starts again.\n  Run `inboxd status` to see which data will be lost and \
-                 when, and how to revert the change.\n";
-    }
-    if let Some(change) = &shown.pending_change {
-        text += &format!(
-            "WARNING The configuration file or an environment variable will override this policy: \
-             {change}.\n  This will happen at the next `inboxd run`, or when `inboxd serve` next \
-             starts. To prevent it, correct the setting in the file or the variable.\n"
-        );
+    for warning in shown.warnings() {
+        text += &format!("WARNING {}\n", warning.replace('\n', "\n  "));
     }
     text
 }

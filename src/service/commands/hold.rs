@@ -3,10 +3,13 @@
 //! A hold is stored in the partition's comment, which the dropping transaction reads under a lock.
 //! So a hold that races with a drop either fails or saves the partition.
 
+use chrono::{DateTime, Utc};
+
 use crate::service::{
     error::{Error, Result},
     inbox::{Bound, Day, Inbox, Partition, PartitionMarker, QualifiedName},
-    postgres::{Sql, ddl::comments, store::partitions},
+    plan::expiry_after_hold,
+    postgres::{Sql, catalog, ddl::comments, store::partitions},
     run::Context,
 };
 
@@ -24,6 +27,7 @@ pub(crate) struct Hold {
 pub(crate) async fn hold(context: &Context, day: Day) -> Result<Hold> {
     let (mut session, inbox) = context.open_inbox().await?;
     let name = inbox.name();
+    let now = catalog::server_state(&mut session).await?.now;
 
     let mut statements = Vec::new();
     let mut adopted_table = None;
@@ -36,7 +40,7 @@ pub(crate) async fn hold(context: &Context, day: Day) -> Result<Hold> {
         }
         let reason = context.audit.reason.clone().unwrap_or_default();
         marker.holds.insert(day, reason);
-        statements.extend(change_holds_sql(&inbox, partition, &marker));
+        statements.extend(change_holds_sql(&inbox, partition, &marker, now));
     }
     if statements.is_empty() {
         return Err(Error::not_found(format!(
@@ -57,11 +61,12 @@ pub(crate) async fn hold(context: &Context, day: Day) -> Result<Hold> {
 pub(crate) async fn release(context: &Context, day: Day) -> Result<QualifiedName> {
     let (mut session, inbox) = context.open_inbox().await?;
     let name = inbox.name();
+    let now = catalog::server_state(&mut session).await?.now;
 
     let mut statements = Vec::new();
     for (partition, mut marker) in marked_partitions(&inbox, day) {
         if marker.holds.remove(&day).is_some() {
-            statements.extend(change_holds_sql(&inbox, partition, &marker));
+            statements.extend(change_holds_sql(&inbox, partition, &marker, now));
         }
     }
     if statements.is_empty() {
@@ -105,9 +110,16 @@ fn marked_partitions(
 
 /// The statements that store a marker whose holds have changed, and restart the partition's
 /// `removal_delay`, so that a released day is not removed at once.
-fn change_holds_sql(inbox: &Inbox, partition: &Partition, marker: &PartitionMarker) -> [Sql; 2] {
+fn change_holds_sql(
+    inbox: &Inbox,
+    partition: &Partition,
+    marker: &PartitionMarker,
+    now: DateTime<Utc>,
+) -> [Sql; 2] {
+    let released_at = marker.holds.is_empty().then_some(now);
+    let expiry = expiry_after_hold(partition, inbox.removal_rules(), released_at);
     [
         comments::replace_marker_sql(partition, marker),
-        partitions::restart_removal_delay_sql(inbox, &partition.name),
+        partitions::set_expiry_sql(inbox, &partition.name, expiry),
     ]
 }

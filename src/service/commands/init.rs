@@ -152,7 +152,13 @@ async fn find_inboxes(
             let now = catalog::server_state(session).await?.now;
             let candidates = catalog::tables(session, &names).await?;
             let nothing_stored = Remembered::default();
-            Ok(discover(candidates, nothing_stored, &names, now))
+            Ok(discover(
+                candidates,
+                nothing_stored,
+                &names,
+                &context.scope,
+                now,
+            ))
         }
         Err(error) => Err(error),
     }

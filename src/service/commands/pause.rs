@@ -46,7 +46,7 @@ pub(crate) async fn resume(context: &Context) -> Result<bool> {
     let mut statements = vec![pause::delete_sql()];
     if was_paused {
         // The event names no inbox, because a pause applies to the whole database.
-        statements.push(context.event_sql(None, "resume".into()));
+        statements.push(context.event_sql(None, pause::RESUME_EVENT.into()));
     }
     store.write(statements).await?;
     Ok(was_paused)

@@ -11,6 +11,11 @@ use crate::service::{
     run::Context,
 };
 
+const LOOSENED: &str = "This policy keeps less data than the previous one. To give you time to \
+    revert the change, the removal delay (the time for which expired partitions are kept) starts \
+    again for the affected partitions.\nRun `inboxd status` to see which data will be lost and \
+    when, and how to revert the change.";
+
 /// The policy of one inbox, after the command.
 #[derive(Debug, Serialize)]
 pub(crate) struct InboxPolicy {
@@ -36,12 +41,31 @@ impl InboxPolicy {
         Self {
             inbox: inbox.name().clone(),
             partition_by: inbox.partition_by,
-            pending_change: configured.apply_to(&policy).differences_from(&policy),
+            pending_change: configured.pending_change(&policy),
             is_loosened: false,
             policy,
             change: None,
         }
     }
+
+    /// What the operator has to know about this policy. A warning's second line says what to do.
+    pub(crate) fn warnings(&self) -> Vec<String> {
+        let mut warnings = Vec::new();
+        if self.is_loosened {
+            warnings.push(LOOSENED.into());
+        }
+        warnings.extend(self.pending_change.as_deref().map(override_warning));
+        warnings
+    }
+}
+
+/// The warning that the configuration will make this change to the stored policy.
+pub(crate) fn override_warning(change: &str) -> String {
+    format!(
+        "The configuration file or an environment variable will override this policy: {change}.\n\
+         This will happen at the next `inboxd run`, or when `inboxd serve` next starts. To prevent \
+         it, correct the setting in the file or the variable."
+    )
 }
 
 /// Returns the stored policy of each inbox in the scope.

@@ -5,11 +5,11 @@ use serde::Serialize;
 
 use crate::service::{
     error::{Error, Result},
-    inbox::{Day, Inbox, QualifiedName, Scope},
+    inbox::{Day, Inbox, QualifiedName},
     inspect::UnusableTable,
     plan::{self, Action, Phase, Step},
     postgres::{Session, change_policy, ddl::keep_while},
-    run::{Context, Observation},
+    run::{Context, Observation, apply_settings},
 };
 
 #[derive(Debug, Serialize)]
@@ -46,7 +46,7 @@ impl PlannedStep {
 pub(crate) async fn preview(context: &Context, days: u16) -> Result<Vec<PlannedStep>> {
     let mut session = context.database.connect().await?;
     let mut observation = context.observe(&mut session).await?;
-    preview_settings(&mut observation, &context.scope);
+    preview_settings(&mut observation, context);
     for UnusableTable { name, defect } in &observation.unusable_tables {
         tracing::warn!("no maintenance is planned for {name}: {defect}");
     }
@@ -58,11 +58,14 @@ pub(crate) async fn preview(context: &Context, days: u16) -> Result<Vec<PlannedS
         .map_err(Error::bug)
 }
 
-/// Applies the settings to the observed inboxes, in memory only. As in a run, a setting that is
-/// fixed for an inbox is logged and ignored.
-fn preview_settings(observation: &mut Observation, scope: &Scope) {
+/// Applies the settings that the next run of this process would store, in memory only. A service
+/// stores them only once. As in a run, a setting that is fixed for an inbox is logged and ignored.
+fn preview_settings(observation: &mut Observation, context: &Context) {
     for inbox in &mut observation.inboxes {
-        let settings = scope.settings_for(inbox.name());
+        if !apply_settings::is_pending(context, inbox) {
+            continue;
+        }
+        let settings = context.scope.settings_for(inbox.name());
         if let Err(error) = change_policy::check_fixed_settings(inbox, &settings) {
             tracing::warn!("a setting is ignored: {error}");
         }
@@ -80,7 +83,9 @@ async fn kept_partitions(
     let mut kept = Vec::new();
     for inbox in &observation.inboxes {
         for partition in inbox.attached() {
-            let is_expired = !inbox.policy().retains(partition, observation.now);
+            let is_expired = inbox
+                .removal_rules()
+                .has_expired(partition, observation.now);
             if is_expired && keep_while::keeps(session, inbox, &partition.name).await? {
                 kept.push(partition.name.clone());
             }

@@ -1,6 +1,6 @@
 //! The cron pattern of the schedule, in UTC. It has five fields, or six with seconds first.
 
-use std::fmt;
+use std::{fmt, time::Duration};
 
 use chrono::{DateTime, TimeDelta, Utc};
 use croner::parser::{CronParser, Seconds};
@@ -9,6 +9,10 @@ use serde::Deserialize;
 const DEFAULT_PATTERN: &str = "*/10 * * * *";
 const DEFAULT_INTERVAL: TimeDelta = TimeDelta::minutes(10);
 const FIELDS_WITHOUT_SECONDS: usize = 5;
+
+/// The search for the longest interval covers this period, and advances by at least one stride.
+const SEARCH_PERIOD: TimeDelta = TimeDelta::days(366);
+const SEARCH_STRIDE: TimeDelta = TimeDelta::hours(6);
 
 /// A parsed cron pattern. A pattern that never fires, such as 31 February, is refused.
 #[derive(Debug, Clone, Deserialize)]
@@ -32,6 +36,20 @@ impl Cron {
 
     pub(crate) fn next_after(&self, instant: DateTime<Utc>) -> Option<DateTime<Utc>> {
         next_occurrence(&self.cron, instant)
+    }
+
+    /// The longest time between two runs in the coming year. If the pattern can fire twice within
+    /// [`SEARCH_STRIDE`], the result may be too short by up to that time.
+    pub(crate) fn longest_interval(&self, now: DateTime<Utc>) -> Duration {
+        let mut longest = TimeDelta::zero();
+        let mut from = now;
+        while from < now + SEARCH_PERIOD
+            && let Some(next) = self.next_after(from)
+        {
+            longest = longest.max(next - from);
+            from = next.max(from + SEARCH_STRIDE);
+        }
+        longest.to_std().unwrap_or_default()
     }
 }
 
@@ -115,4 +133,25 @@ fn restricts_both_day_fields(pattern: &str) -> bool {
 fn next_occurrence(cron: &croner::Cron, after: DateTime<Utc>) -> Option<DateTime<Utc>> {
     let is_inclusive = false;
     cron.find_next_occurrence(&after, is_inclusive).ok()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::service::fixtures::*;
+
+    #[test]
+    fn the_longest_interval_of_a_schedule_includes_weekends_and_long_months() {
+        for (pattern, expected) in [
+            (DEFAULT_PATTERN, HOUR / 6),
+            ("0 15 * * *", DAY),
+            ("0 3 * * 1-5", 3 * DAY),
+            ("0 3 * * 0", 7 * DAY),
+            ("0 3 1 * *", 31 * DAY),
+            ("0 3 1 1 *", 365 * DAY),
+        ] {
+            let cron = Cron::try_from(pattern.to_owned()).unwrap();
+            assert_eq!(cron.longest_interval(at(22, 12)), expected, "{pattern}");
+        }
+    }
 }

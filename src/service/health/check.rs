@@ -116,7 +116,7 @@ impl Checker {
             status: Status::of(&problems),
             observed_at: Some(observation.now),
             stale: false,
-            inboxes: InboxView::all(&observation, &self.statistics, &problems),
+            inboxes: InboxView::all(&observation, &self.statistics, &problems, &context.scope),
             untested: self.untestable_inboxes(&observation),
             problems,
             advice: observation.advice(),

@@ -9,7 +9,7 @@ use utoipa::ToSchema;
 use super::{PartitionView, Problem, Status};
 use crate::service::{
     format,
-    inbox::{Day, FilterProgress, Inbox, PartitionBy, Policy, QualifiedName, Stage},
+    inbox::{Day, FilterProgress, Inbox, PartitionBy, Policy, QualifiedName, Scope, Stage},
     plan::{Action, plan},
     postgres::catalog::statistics::StatisticsByTable,
     run::Observation,
@@ -49,6 +49,9 @@ pub(crate) struct InboxView {
     /// is not an inbox.
     #[schema(value_type = Option<Object>)]
     pub(crate) policy: Option<Policy>,
+    /// What the configuration of this process will change in the policy when the service next
+    /// starts, or at the next `inboxd run`. `null` if the two agree.
+    pub(crate) pending_change: Option<String>,
     /// The minimum number of days for which duplicates are detected. `null` if unknown.
     pub(crate) retention_days: Option<u64>,
     /// The number of seconds until the partitions that were created in advance are used up. `null`
@@ -99,10 +102,15 @@ impl InboxView {
         observation: &Observation,
         statistics: &StatisticsByTable,
         problems: &[Problem],
+        scope: &Scope,
     ) -> Vec<Self> {
         let mut views = Vec::new();
         for inbox in &observation.inboxes {
-            views.push(Self::new(inbox, statistics, observation));
+            let settings = scope.settings_for(inbox.name());
+            views.push(Self {
+                pending_change: settings.pending_change(inbox.policy()),
+                ..Self::new(inbox, statistics, observation)
+            });
         }
         for table in &observation.unusable_tables {
             views.push(Self::unusable(&table.name));

@@ -7,11 +7,14 @@ mod due_steps;
 mod inbox_view;
 mod lock_table;
 mod lost_days;
+mod overdue;
 mod partition_view;
 mod problem;
 mod queues;
 mod remedies;
 mod retention;
+#[cfg(test)]
+mod simulation;
 mod snapshot;
 mod stall;
 mod test_inserts;

@@ -73,6 +73,7 @@ pub(crate) enum ProblemKind {
     NoInbox,
     OtherOwner,
     Overdue,
+    OverduePartition,
     PolicyMismatch,
     Publication,
     Removal,

@@ -8,7 +8,7 @@ use chrono::{DateTime, Utc};
 use super::{Problem, ProblemKind};
 use crate::service::{
     format,
-    inbox::{Day, Inbox, Partition, Policy, Safeguards},
+    inbox::{Day, Inbox, Policy, Safeguards},
     plan::removal_at,
     run::command::Command,
 };
@@ -80,7 +80,7 @@ fn stricter_configuration_problem(inbox: &Inbox, inboxd: &Command) -> Option<Pro
     )))
 }
 
-/// Warns that a change of the policy lets more data go, until the first removal after that change.
+/// Warns that a change of the policy lets more data go, until a partition that it affects is gone.
 fn loosened_policy_problem(inbox: &Inbox, now: DateTime<Utc>, inboxd: &Command) -> Option<Problem> {
     let former = inbox.safeguards_given_up();
     if former.is_empty() {
@@ -94,8 +94,8 @@ fn loosened_policy_problem(inbox: &Inbox, now: DateTime<Utc>, inboxd: &Command) 
     }
     Some(problem.remedy(format!(
         "If the change was a mistake, run {}, and correct any configuration that has the new \
-         value. Otherwise no action is needed: this warning ends when the first partition is \
-         removed, or when you run {}.",
+         value. Otherwise no action is needed: this warning ends when the first affected partition \
+         is removed, or when you run {}.",
         policy_command(inbox, &former, inboxd),
         inboxd.with("acknowledge --policy").with_inbox(inbox.name())
     )))
@@ -139,17 +139,12 @@ fn describe_changes(
     [retention, keep_while, on_expiry].into_iter().flatten()
 }
 
-/// Says which messages are removed first, and when. `None` if no removal is scheduled.
+/// Says which affected messages go first, and when. `None` if no removal is scheduled.
 fn describe_first_removal(inbox: &Inbox, now: DateTime<Utc>) -> Option<String> {
     let rules = inbox.removal_rules();
     let mut removals = Vec::new();
-    for partition in inbox.attached() {
-        // Assume that a partition which still takes rows will be closed when its range ends.
-        let closed = Partition {
-            retained_from: partition.retained_from.or(partition.range.to.instant()),
-            ..partition.clone()
-        };
-        if let Some(at) = removal_at(&closed, rules, now) {
+    for partition in inbox.attached().filter(|day| rules.is_restarted(day)) {
+        if let Some(at) = removal_at(&partition.as_if_closed(), rules, now) {
             removals.push((at, partition.range));
         }
     }

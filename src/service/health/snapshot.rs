@@ -76,12 +76,20 @@ impl Snapshot {
         }
     }
 
-    /// Adds a problem that was found outside the health check, and updates the overall status.
+    /// Adds a problem of the service's runs, and updates the status. It replaces the warnings about
+    /// overdue partitions, which it explains.
     pub(crate) fn add_problem(&mut self, problem: Problem) {
+        self.problems
+            .retain(|other| other.kind != ProblemKind::OverduePartition);
         // The sort is stable, so the new problem comes first among those of its severity.
         self.problems.insert(0, problem);
         self.problems
             .sort_by_key(|problem| Reverse(problem.severity));
         self.status = Status::of(&self.problems);
+        if !self.stale {
+            for inbox in &mut self.inboxes {
+                inbox.status = Status::of_inbox(&inbox.name, &self.problems);
+            }
+        }
     }
 }

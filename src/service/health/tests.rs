@@ -201,6 +201,28 @@ fn many_days_that_cannot_be_removed_are_one_problem() {
 }
 
 #[test]
+fn an_overdue_partition_is_reported_unless_another_problem_explains_it() {
+    let overdue = || evidence_of(1, |inbox| add_day(inbox, -20, Stage::Attached));
+    let problem = only_problem(&overdue());
+    assert_eq!(problem.title, "inbox1: a partition is overdue for removal");
+    assert!(problem.remedy.unwrap().contains("schedule.cron"));
+
+    let mut kept = with_refused_run(overdue());
+    let has_open_work = Error::new(ErrorKind::UnfinishedWork, "a row matches keep_while");
+    kept.last_run.as_mut().unwrap().steps[0].outcome = StepOutcome::Kept(has_open_work);
+    assert_eq!(only_problem(&kept).kind, ProblemKind::Removal);
+
+    let mut wrong_clock = overdue();
+    wrong_clock.observation.server.host_time += TimeDelta::hours(1);
+    assert_eq!(only_problem(&wrong_clock).kind, ProblemKind::Clock);
+
+    let mut unrelated = overdue();
+    let inbox = &mut unrelated.observation.inboxes[0];
+    inbox.defects.push(Defect::AfterTriggers(Vec::new()));
+    assert_eq!(judge(&unrelated).len(), 2);
+}
+
+#[test]
 fn the_day_that_is_due_at_midnight_is_a_warning_only_after_a_run_has_had_its_turn() {
     for (minutes, problems) in [(1, 0), (20, 1)] {
         let mut evidence = evidence_of(1, |_| {});

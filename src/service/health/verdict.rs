@@ -3,8 +3,8 @@
 use std::{cmp::Reverse, collections::HashMap};
 
 use super::{
-    Problem, ProblemKind, doubled, due_steps::DueSteps, lock_table, lost_days, remedies, retention,
-    stall::Stalls, test_inserts::Failure,
+    Problem, ProblemKind, doubled, due_steps::DueSteps, lock_table, lost_days, overdue, remedies,
+    retention, stall::Stalls, test_inserts::Failure,
 };
 use crate::service::{
     error::{Error, ErrorKind},
@@ -49,6 +49,7 @@ pub(super) struct Evidence {
 /// 7. An undo has begun and is not complete.
 /// 8. An exposure has doubled messages or their count has failed, until that is acknowledged.
 /// 9. The server is short of connections.
+/// 10. A partition is overdue for removal, and no other problem explains why.
 pub(super) fn judge(evidence: &Evidence, inboxd: &Command) -> Vec<Problem> {
     let observation = &evidence.observation;
     let mut problems = Vec::new();
@@ -66,6 +67,11 @@ pub(super) fn judge(evidence: &Evidence, inboxd: &Command) -> Vec<Problem> {
     problems.extend(no_inbox_problem(observation, inboxd));
     problems.extend(wrong_clock_problem(observation));
     problems.extend(evidence.shortage.clone());
+    for inbox in &observation.inboxes {
+        if let Some(problem) = overdue::problem(inbox, observation, &problems, inboxd) {
+            problem.add_to(&mut problems, inbox.name());
+        }
+    }
 
     for problem in &mut problems {
         problem.since = observation.now;

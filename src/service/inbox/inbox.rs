@@ -113,36 +113,65 @@ impl Inbox {
         let changed = settings.apply_to(self.policy());
         let given_up = Safeguards::lost_by_change(self.policy(), &changed);
         if !given_up.is_empty() {
+            let spared_until = self.end_of_spared_partitions(&given_up, now);
             self.stored.loosening = Some(Loosening {
                 // While an earlier change is still a warning, compare with the values before it.
                 former: self.safeguards_given_up().or(given_up),
                 at: now,
-                partitions: Some(self.count_partitions_begun_by(now)),
+                spared_until,
+                partitions: Some(self.count_partitions_between(spared_until, now)),
             });
+        }
+        if Safeguards::of_policy(&changed) != Safeguards::of_policy(self.policy()) {
+            self.stored.changed_at = Some(now);
         }
         self.stored.policy = changed;
     }
 
+    /// The end of the partitions whose removal delay goes on when the policy gives up these values.
+    /// A shorter retention spares those that have expired already. Other changes spare none.
+    fn end_of_spared_partitions(
+        &self,
+        given_up: &Safeguards,
+        now: DateTime<Utc>,
+    ) -> Option<DateTime<Utc>> {
+        if given_up.keep_while.is_some() || given_up.on_expiry.is_some() {
+            return None;
+        }
+        let former = RemovalRules::of_stored(&self.stored);
+        // The new restart replaces the last one, so it must include what no run has applied yet.
+        let awaits_restart = |day: &Partition| {
+            day.expiry.is_some_and(|expiry| !expiry.was_held) && former.counted(day, now).is_none()
+        };
+        let spared = self
+            .partitions
+            .iter()
+            .take_while(|day| former.has_expired(day, now) && !awaits_restart(day));
+        spared.last()?.range.to.instant()
+    }
+
     /// The former values that kept more than the policy does now. There are none once a partition
-    /// has been removed since the change, or an operator has acknowledged it.
+    /// that the change affects has been removed, or an operator has acknowledged the change.
     pub(crate) fn safeguards_given_up(&self) -> Safeguards {
-        match &self.stored.loosening {
-            Some(Loosening {
-                former,
-                at,
-                partitions: Some(partitions),
-            }) if self.count_partitions_begun_by(*at) >= *partitions => {
-                former.beyond(self.policy())
+        let Some(loosening) = &self.stored.loosening else {
+            return Safeguards::default();
+        };
+        let left = self.count_partitions_between(loosening.spared_until, loosening.at);
+        match loosening.partitions {
+            Some(affected) if left >= affected && left > 0 => {
+                loosening.former.beyond(self.policy())
             }
             Some(_) | None => Safeguards::default(),
         }
     }
 
-    fn count_partitions_begun_by(&self, instant: DateTime<Utc>) -> usize {
+    /// Counts the partitions that end after `from`, and have begun by `to`.
+    fn count_partitions_between(&self, from: Option<DateTime<Utc>>, to: DateTime<Utc>) -> usize {
         self.partitions
             .iter()
             .filter(|partition| partition.stage != Stage::Gone)
-            .filter(|partition| partition.range.from <= Bound::At(instant))
+            .filter(|partition| from.is_none_or(|from| !partition.range.ends_by(from)))
+            .filter(|partition| partition.range.from <= Bound::At(to))
             .count()
     }
 
@@ -305,7 +334,13 @@ impl Inbox {
             }
             Stage::Detaching(_) | Stage::Detached(_) | Stage::Gone => self.has_begun(day, now),
         };
-        has_lost_rows && self.policy().retains(day, now)
+        // A removal by a process that is configured to keep less is no loss.
+        let rules = if day.is_removing() {
+            RemovalRules::of_stored(&self.stored)
+        } else {
+            self.removal_rules()
+        };
+        has_lost_rows && !rules.has_expired(day, now)
     }
 
     /// The days that are lost. See [`Inbox::is_lost`].
@@ -400,7 +435,9 @@ mod tests {
             { retain_for(&mut inbox, 5); retain_for(&mut inbox, 4) } => Some(5 * DAY);
             { inbox.partitions.pop(); } => Some(3 * DAY);
             { inbox.partitions.remove(1); } => None;
-            { inbox.partitions.remove(0); retain_for(&mut inbox, 1) } => Some(2 * DAY);
+            { inbox.partitions.drain(..2); retain_for(&mut inbox, 1) } => Some(2 * DAY);
+            // Day 18 had expired before the change, so its removal is routine.
+            { inbox.partitions.remove(0); } => Some(3 * DAY);
         }
     }
 
@@ -444,6 +481,10 @@ mod tests {
             facts.truncate(20) => "20";
             facts.hold(20) => "";
             facts.truncate(18) => "";
+            { facts.truncate(18); facts.configure_retention(30) } => "18";
+            { facts.drop_day(18); facts.configure_retention(30) } => "18";
+            { facts.detach(18); facts.row(18).is_removing = true; facts.configure_retention(30) }
+                => "";
             facts.detach(23) => "";
             begin_removal(&mut facts) => "20";
             { begin_removal(&mut facts); facts.change_guard(|state| state.is_pinned = true) } => "";

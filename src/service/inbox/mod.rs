@@ -34,7 +34,7 @@ pub(crate) use self::{
     key::Key,
     marker::{MARKER, PartitionMarker},
     object_names::ObjectNames,
-    partition::{DetachedBy, Expiry, Partition, PartitionRow, Stage},
+    partition::{Allowance, DetachedBy, Expiry, Partition, PartitionRow, Stage},
     policy::{InvalidSetting, OnExpiry, PartitionBy, Policy},
     range::{Bound, Range, first_uuid},
     safeguards::{RemovalRules, Safeguards},

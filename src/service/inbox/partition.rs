@@ -49,6 +49,37 @@ pub(crate) struct Expiry {
     #[serde(with = "crate::service::duration")]
     pub(crate) lasted: Duration,
     pub(crate) last_seen: DateTime<Utc>,
+    /// Whether the partition has had a hold since `last_seen`, so that `lasted` no longer counts.
+    #[serde(default)]
+    pub(crate) was_held: bool,
+    #[serde(default)]
+    pub(crate) allowance: Allowance,
+}
+
+/// What gives an expired partition more time before it is overdue. See `plan/overdue.rs`.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Deserialize, Serialize)]
+#[serde(default)]
+pub(crate) struct Allowance {
+    /// The first release of its holds since the partition expired.
+    pub(crate) released_at: Option<DateTime<Utc>>,
+    /// The first end of a pause since the partition expired.
+    pub(crate) resumed_at: Option<DateTime<Utc>>,
+    /// The first change of the policy since the partition expired.
+    pub(crate) changed_at: Option<DateTime<Utc>>,
+    /// The longest time between two runs that may remove the partition.
+    #[serde(with = "crate::service::duration")]
+    pub(crate) run_interval: Duration,
+}
+
+impl Expiry {
+    pub(crate) fn new(lasted: Duration, last_seen: DateTime<Utc>) -> Self {
+        Self {
+            lasted,
+            last_seen,
+            was_held: false,
+            allowance: Allowance::default(),
+        }
+    }
 }
 
 impl Partition {
@@ -74,6 +105,14 @@ impl Partition {
             stage: Stage::Gone,
             marker: None,
             ..Self::new(name, range)
+        }
+    }
+
+    /// Returns a copy whose retention starts at the end of its range, if it still takes rows.
+    pub(crate) fn as_if_closed(&self) -> Self {
+        Self {
+            retained_from: self.retained_from.or(self.range.to.instant()),
+            ..self.clone()
         }
     }
 

@@ -2,12 +2,11 @@
 
 use std::time::Duration;
 
-use chrono::{DateTime, Utc};
 use clap::ValueEnum;
 use serde::{Deserialize, Serialize};
 use strum::Display;
 
-use super::{Identifier, Partition};
+use super::Identifier;
 use crate::service::{duration, format};
 
 const DAY: Duration = Duration::from_secs(24 * 60 * 60);
@@ -110,13 +109,6 @@ impl Policy {
         }
     }
 
-    /// Whether the partition has not expired yet. It never expires while it can still get rows, or
-    /// if the retention is unknown.
-    pub(crate) fn retains(&self, partition: &Partition, now: DateTime<Utc>) -> bool {
-        let start_and_length = partition.retained_from.zip(self.retention);
-        start_and_length.is_none_or(|(start, length)| now < start + length)
-    }
-
     /// Describes a change, such as `retention changes from 30 days to 7 days`. `None` if the two
     /// policies are equal.
     pub(crate) fn differences_from(&self, old: &Self) -> Option<String> {
@@ -185,7 +177,7 @@ fn is_valid_partition_schema(name: &str) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use super::{Duration, Partition, Policy};
+    use super::{Duration, Policy};
     use crate::service::fixtures::*;
 
     #[test]
@@ -223,14 +215,6 @@ mod tests {
             policy.removal_delay = 12 * HOUR => Some(7 + 1 + 7);
             policy.retention = None => None;
         }
-    }
-
-    #[test]
-    fn a_day_is_retained_until_the_retention_has_passed_since_its_end() {
-        let partition = Partition::new(day_name(10), day(10).into());
-        assert!(Policy::default().retains(&partition, at(17, 23)));
-        assert!(!Policy::default().retains(&partition, at(18, 0)));
-        assert!(Policy::unknown().retains(&partition, at(31, 0)));
     }
 
     #[test]

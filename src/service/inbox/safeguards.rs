@@ -8,7 +8,7 @@ use std::time::Duration;
 use chrono::{DateTime, Utc};
 use serde::{Deserialize, Serialize};
 
-use super::{OnExpiry, Partition, Policy, Settings, StoredPolicy};
+use super::{Expiry, OnExpiry, Partition, Policy, Settings, StoredPolicy};
 use crate::service::duration;
 
 /// Values for the four settings that decide what is removed. A missing one protects nothing.
@@ -87,15 +87,20 @@ impl Safeguards {
     }
 }
 
-/// When and how this process removes the partitions of an inbox.
+/// When and how this process removes the partitions of an inbox. Nothing else decides whether a
+/// partition has expired.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct RemovalRules {
     /// `None` if nothing expires.
     pub(crate) retention: Option<Duration>,
     pub(crate) delay: Duration,
     pub(crate) on_expiry: OnExpiry,
+    /// When one of the stored [`Safeguards`] was last changed.
+    pub(crate) changed_at: Option<DateTime<Utc>>,
     /// When a change of the policy last restarted the removal delay.
     pub(crate) restarted_at: Option<DateTime<Utc>>,
+    /// That restart does not apply to the partitions that end by this time.
+    spared_until: Option<DateTime<Utc>>,
 }
 
 impl RemovalRules {
@@ -109,12 +114,22 @@ impl RemovalRules {
             Some(_) => None,
             None => more.retention.or(policy.retention),
         };
+        let loosening = stored.loosening.as_ref();
+        let restarted_at = loosening.map(|loosening| loosening.at);
         Self {
             retention,
             delay: more.removal_delay.unwrap_or(policy.removal_delay),
             on_expiry: more.on_expiry.unwrap_or(policy.on_expiry),
-            restarted_at: stored.loosening.as_ref().map(|loosening| loosening.at),
+            // Version 0.6 recorded only the changes that restart the delay.
+            changed_at: stored.changed_at.or(restarted_at),
+            restarted_at,
+            spared_until: loosening.and_then(|loosening| loosening.spared_until),
         }
+    }
+
+    /// The rules of a process that has no configuration.
+    pub(super) fn of_stored(stored: &StoredPolicy) -> Self {
+        Self::new(stored, &Safeguards::default())
     }
 
     /// When a partition expires. `None` if it can still get rows, or if nothing expires.
@@ -124,6 +139,27 @@ impl RemovalRules {
 
     pub(crate) fn has_expired(&self, partition: &Partition, now: DateTime<Utc>) -> bool {
         self.expires_at(partition).is_some_and(|end| end <= now)
+    }
+
+    /// Whether the last restart of the removal delay applies to this partition.
+    pub(crate) fn is_restarted(&self, partition: &Partition) -> bool {
+        self.spared_until
+            .is_none_or(|until| !partition.range.ends_by(until))
+    }
+
+    /// What earlier runs have counted towards a partition's removal delay. `None` if they have
+    /// counted nothing, or if a hold or a change of the policy has restarted the delay since.
+    pub(crate) fn counted(&self, partition: &Partition, now: DateTime<Utc>) -> Option<Expiry> {
+        let expiry = partition.expiry.filter(|expiry| !expiry.was_held)?;
+        // A restart that a wrong clock has dated in the future must not stop removals until then.
+        let restart = self
+            .restarted_at
+            .filter(|at| *at <= now && self.is_restarted(partition));
+        let began_after_restart = restart.is_none_or(|at| {
+            let since_restart = (expiry.last_seen - at).to_std();
+            since_restart.is_ok_and(|since| since >= expiry.lasted)
+        });
+        began_after_restart.then_some(expiry)
     }
 }
 
@@ -154,6 +190,16 @@ mod tests {
             configured.keep_while = Some("open".into()) => as_stored;
             configured.keep_while = Some("open or failed".into()) => (None, DAY, OnExpiry::Drop);
         }
+    }
+
+    #[test]
+    fn a_day_expires_when_the_retention_has_passed_since_its_end() {
+        let partition = Partition::new(day_name(10), day(10).into());
+        let mut stored = stored_policy();
+        assert!(!RemovalRules::of_stored(&stored).has_expired(&partition, at(13, 23)));
+        assert!(RemovalRules::of_stored(&stored).has_expired(&partition, at(14, 0)));
+        stored.policy = Policy::unknown();
+        assert!(!RemovalRules::of_stored(&stored).has_expired(&partition, at(31, 0)));
     }
 
     #[test]

@@ -118,6 +118,11 @@ impl Settings {
         self.keep_while.as_deref().filter(|sql| !sql.is_empty())
     }
 
+    /// Describes what storing these settings would change in a policy. `None` if nothing.
+    pub(crate) fn pending_change(&self, policy: &Policy) -> Option<String> {
+        self.apply_to(policy).differences_from(policy)
+    }
+
     /// Returns the policy of a new inbox: `defaults`, with these settings in place of its values.
     pub(crate) fn apply_to_new(&self, defaults: &Policy) -> Policy {
         let mut policy = self.apply_to(defaults);

@@ -33,6 +33,9 @@ pub(crate) struct StoredPolicy {
     /// The stored name is that of version 0.5.
     #[serde(rename = "shortened")]
     pub(crate) loosening: Option<Loosening>,
+    /// When one of the [`Safeguards`] of the policy was last changed.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) changed_at: Option<DateTime<Utc>>,
     /// In a UUIDv7 inbox, the end of the newest removed partition. No earlier partition is created
     /// again, because it would be empty and accept duplicates.
     pub(crate) removed_until: Bound,
@@ -45,8 +48,12 @@ pub(crate) struct Loosening {
     #[serde(flatten)]
     pub(crate) former: Safeguards,
     pub(crate) at: DateTime<Utc>,
-    /// How many partitions had begun at that time. If fewer of them exist now, the first
-    /// removal has happened. `None` once an operator has acknowledged the change.
+    /// The change does not affect the partitions that end by this time, because it has only
+    /// shortened the retention, and they had expired already. `None` if it affects all partitions.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) spared_until: Option<DateTime<Utc>>,
+    /// How many affected partitions had begun at the time of the change. If fewer exist now, one
+    /// of them has been removed. `None` once an operator has acknowledged the change.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) partitions: Option<usize>,
 }
@@ -63,6 +70,7 @@ impl StoredPolicy {
             logins: BTreeMap::new(),
             acknowledged_publications: BTreeSet::new(),
             loosening: None,
+            changed_at: None,
             removed_until: Bound::Min,
         }
     }

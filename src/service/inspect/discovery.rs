@@ -9,7 +9,7 @@ use uuid::Uuid;
 use super::{check_layout, consumer_access, defects, partitions};
 use crate::service::inbox::{
     Defect, Doubled, Inbox, Parent, PartitionRow, Policy, Publication, QualifiedName, Relation,
-    Safeguards, Stage, StoredPolicy,
+    Safeguards, Scope, Stage, StoredPolicy,
 };
 
 /// The catalog facts about all tables that are inboxes, or are expected to be.
@@ -75,7 +75,7 @@ pub(crate) struct UnusableTable {
 }
 
 /// Decides which tables are inboxes, by these rules. `named` has the tables that the operator has
-/// named.
+/// named. The settings in `scope` only decide which partitions count as expired.
 ///
 /// 1. A table is an inbox if `init` or `adopt` has marked it, even if nobody has named it.
 /// 2. Any role can mark a table of its own. So the table must also be known by name, or its owner
@@ -86,6 +86,7 @@ pub(crate) fn discover(
     candidates: Candidates,
     mut remembered: Remembered,
     named: &[QualifiedName],
+    scope: &Scope,
     now: DateTime<Utc>,
 ) -> Discovered {
     let Candidates {
@@ -118,7 +119,8 @@ pub(crate) fn discover(
         remembered.inboxes.retain(|copy| copy.id != stored.id);
         let rows = remembered.partitions.remove(&stored.id).unwrap_or_default();
         let doubled = remembered.doubled.remove(&stored.id).unwrap_or_default();
-        match assemble_inbox(table, stored, &detached, rows, now) {
+        let configured = Safeguards::of_settings(&scope.settings_for(&name));
+        match assemble_inbox(table, stored, configured, &detached, rows, now) {
             Ok(inbox) => found.inboxes.push(Inbox { doubled, ..inbox }),
             Err(defect) => found.unusable_tables.push(UnusableTable { name, defect }),
         }
@@ -208,6 +210,7 @@ fn without_new_access(mut copy: StoredPolicy, table: &Parent) -> StoredPolicy {
 fn assemble_inbox(
     table: Parent,
     mut stored: StoredPolicy,
+    configured: Safeguards,
     detached: &[Relation],
     rows: Vec<PartitionRow>,
     now: DateTime<Utc>,
@@ -233,7 +236,7 @@ fn assemble_inbox(
     let mut inbox = Inbox {
         partitions: partitions::list(&table, detached, rows),
         abandoned_days,
-        configured: Safeguards::default(),
+        configured,
         lock_timeout: None,
         doubled: Doubled::default(),
         guard: table.guard_state(),

@@ -184,10 +184,7 @@ mod tests {
 
     #[test]
     fn a_partition_combines_its_table_with_its_row() {
-        let expiry = Some(Expiry {
-            lasted: HOUR,
-            last_seen: at(22, 11),
-        });
+        let expiry = Some(Expiry::new(HOUR, at(22, 11)));
         let mut facts = Facts::guarded();
         facts.row(20).expiry = expiry;
         facts.hold(20);

@@ -80,8 +80,8 @@ fn is_removal_due(partition: &Partition, inbox: &Inbox, now: DateTime<Utc>) -> b
 ///
 /// The gap between two runs counts for at most half of `removal_delay`. So at least three runs must
 /// find a partition expired, and one wrong clock or restored backup cannot drop it.
-/// After a change of the policy that lets more data go, the count begins again.
-pub(crate) fn expiry(
+/// After a hold, or a change of the policy that lets the partition go, the count begins again.
+pub(super) fn expiry(
     partition: &Partition,
     rules: RemovalRules,
     now: DateTime<Utc>,
@@ -90,16 +90,7 @@ pub(crate) fn expiry(
         return None;
     }
 
-    // A restart that a wrong clock has dated in the future must not stop removals until then.
-    let restart = rules.restarted_at.filter(|at| *at <= now);
-    let began_after_restart = |before: &Expiry| {
-        restart.is_none_or(|at| {
-            (before.last_seen - at)
-                .to_std()
-                .is_ok_and(|since| since >= before.lasted)
-        })
-    };
-    let lasted = match partition.expiry.filter(began_after_restart) {
+    let lasted = match rules.counted(partition, now) {
         Some(before) => {
             // If the clock has gone back, the gap is negative and counts as zero.
             let gap = (now - before.last_seen).to_std().unwrap_or_default();
@@ -109,10 +100,7 @@ pub(crate) fn expiry(
         }
         None => Duration::ZERO,
     };
-    Some(Expiry {
-        lasted,
-        last_seen: now,
-    })
+    Some(Expiry::new(lasted, now))
 }
 
 /// The earliest time at which a run may remove a partition. `None` if no removal is scheduled.
@@ -150,7 +138,7 @@ pub(super) fn reason_to_attach(
 
     if partition.is_held() {
         Some("the partition has a retention hold")
-    } else if inbox.policy().retains(partition, conditions.now) {
+    } else if !inbox.removal_rules().has_expired(partition, conditions.now) {
         Some("the partition was detached, but has not expired")
     } else if partition.is_removing() && !is_removal_due(partition, inbox, conditions.now) {
         Some("the partition is no longer due for removal")
@@ -164,18 +152,19 @@ mod tests {
     use super::*;
     use crate::service::{
         fixtures::*,
-        inbox::{Loosening, Safeguards},
+        inbox::{Loosening, Safeguards, Settings},
     };
 
     /// Stores the expiry of day 18, as an earlier run would have.
     fn record(facts: &mut Facts, lasted: Duration, last_seen: DateTime<Utc>) {
-        facts.row(18).expiry = Some(Expiry { lasted, last_seen });
+        facts.row(18).expiry = Some(Expiry::new(lasted, last_seen));
     }
 
     fn loosen(facts: &mut Facts, at: DateTime<Utc>) {
         let loosening = Loosening {
             former: Safeguards::default(),
             at,
+            spared_until: None,
             partitions: None,
         };
         facts.change_policy(|stored| stored.loosening = Some(loosening));
@@ -220,6 +209,44 @@ mod tests {
             facts.day(18).comment = None => None;
             facts.function("guard").comment = None => None;
         }
+    }
+
+    #[test]
+    fn a_shorter_retention_restarts_the_delay_only_of_days_that_had_not_expired() {
+        let plan_after = |changes: &[Settings]| {
+            let facts = due(Facts::guarded());
+            let mut inbox = facts.inbox();
+            inbox.stored.policy.keep_while = Some("open".into());
+            inbox.stored.policy.on_expiry = OnExpiry::Keep;
+            for settings in changes {
+                inbox.change_policy(settings, at(23, 0));
+            }
+            brief(remove(&inbox, facts.conditions).first())
+        };
+        let no_condition = Settings {
+            keep_while: Some(String::new()),
+            ..Settings::default()
+        };
+        let drop = Settings {
+            on_expiry: Some(OnExpiry::Drop),
+            ..retention(2)
+        };
+
+        assert_eq!(plan_after(&[retention(2)]), "detach 18");
+        assert_eq!(plan_after(&[retention(2), retention(1)]), "detach 18");
+        assert_eq!(plan_after(&[retention(30), retention(2)]), "");
+        assert_eq!(plan_after(&[drop]), "");
+        // A second change does not cancel a restart that no run has applied yet.
+        assert_eq!(plan_after(&[retention(30), retention(3), retention(2)]), "");
+        assert_eq!(plan_after(&[no_condition, retention(2)]), "");
+    }
+
+    #[test]
+    fn a_detached_day_comes_back_if_the_configuration_keeps_it() {
+        let mut facts = Facts::by_message_id().with(|facts| facts.detach(18));
+        assert_eq!(facts.plan(), "");
+        facts.configure_retention(30);
+        assert_eq!(facts.plan(), "attach 18");
     }
 
     #[test]

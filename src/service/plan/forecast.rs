@@ -2,9 +2,11 @@
 
 #![deny(clippy::wildcard_enum_match_arm)]
 
+use std::time::Duration;
+
 use chrono::{DateTime, TimeDelta, Utc};
 
-use super::{Action, Conditions, Step, Target, expiry, plan};
+use super::{Action, Conditions, Step, Target, expiry_after_run, plan};
 use crate::service::inbox::{Bound, Day, DetachedBy, Filter, Inbox, Partition, Stage};
 
 /// A simulated run this soon after midnight stands for the run that the service starts at midnight.
@@ -32,18 +34,28 @@ pub(crate) fn forecast(
 /// Plans one run, applies its steps to the inbox in memory, and returns them.
 pub(super) fn simulate_run(inbox: &mut Inbox, conditions: Conditions) -> Vec<Step> {
     let steps = plan(inbox, conditions);
+    simulate_steps(inbox, &steps, conditions, Duration::ZERO);
+    steps
+}
 
+/// Changes the inbox in memory as a run with these steps would.
+pub(crate) fn simulate_steps(
+    inbox: &mut Inbox,
+    steps: &[Step],
+    conditions: Conditions,
+    since_last_run: Duration,
+) {
     // As in a real run, the expiry is recorded for the next run to count on from.
-    let rules = inbox.removal_rules();
-    for partition in &mut inbox.partitions {
-        partition.expiry = expiry(partition, rules, conditions.now);
+    if conditions.records_expiry() {
+        let rules = inbox.removal_rules();
+        for partition in &mut inbox.partitions {
+            partition.expiry = expiry_after_run(partition, rules, conditions, since_last_run);
+        }
     }
-    for step in &steps {
+    for step in steps {
         simulate_action(&step.action, inbox, conditions.now);
     }
-
     assume_repaired(inbox);
-    steps
 }
 
 /// Applies an action to an inbox in memory only.

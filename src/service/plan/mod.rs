@@ -7,15 +7,19 @@ mod expire;
 mod forecast;
 mod freeze;
 mod guard;
+mod overdue;
 mod repair;
 mod rules;
 mod step;
 #[cfg(test)]
 mod tests;
 
+#[cfg(test)]
+pub(crate) use self::forecast::simulate_steps;
 pub(crate) use self::{
-    expire::{expiry, removal_at, removed_until},
+    expire::{removal_at, removed_until},
     forecast::{MAX_FORECAST_DAYS, forecast},
+    overdue::{expiry_after_hold, expiry_after_run, overdue_at},
     rules::{plan, store_policy},
     step::{Action, Conditions, Phase, Step, Target},
 };

@@ -2,7 +2,7 @@
 
 #![deny(clippy::wildcard_enum_match_arm)]
 
-use std::fmt;
+use std::{fmt, time::Duration};
 
 use chrono::{DateTime, Utc};
 use serde::{Deserialize, Serialize};
@@ -17,6 +17,10 @@ pub(crate) struct Conditions {
     pub(crate) clocks_agree: bool,
     pub(crate) is_paused: bool,
     pub(crate) wraparound: Option<Wraparound>,
+    /// When the last pause ended.
+    pub(crate) resumed_at: Option<DateTime<Utc>>,
+    /// The longest time between two scheduled runs. `None` unless this process is the service.
+    pub(crate) schedule_interval: Option<Duration>,
 }
 
 impl Conditions {
@@ -28,7 +32,15 @@ impl Conditions {
             clocks_agree: true,
             is_paused: false,
             wraparound: None,
+            resumed_at: None,
+            schedule_interval: None,
         }
+    }
+
+    /// Whether a run records how long partitions have been expired. Time with a wrong clock or with
+    /// paused maintenance must not count towards the removal delay.
+    pub(crate) fn records_expiry(self) -> bool {
+        self.clocks_agree && !self.is_paused
     }
 }
 

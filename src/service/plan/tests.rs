@@ -75,10 +75,7 @@ fn a_gap_between_local_days_is_bridged_up_to_midnight() {
 fn planned_actions(change: impl Fn(&mut Inbox, &mut Conditions)) -> String {
     let mut conditions = Conditions::at(at("2026-12-22T12:00:00Z"));
     let mut inbox = inbox(&["2026-12-10"]);
-    inbox.partitions[0].expiry = Some(Expiry {
-        lasted: 23 * HOUR,
-        last_seen: conditions.now - HOUR,
-    });
+    inbox.partitions[0].expiry = Some(Expiry::new(23 * HOUR, conditions.now - HOUR));
     change(&mut inbox, &mut conditions);
 
     let steps: Vec<_> = plan(&inbox, conditions)

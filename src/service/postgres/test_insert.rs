@@ -188,7 +188,7 @@ fn sampled_days(inbox: &Inbox, now: DateTime<Utc>) -> Vec<&Partition> {
     }
     let mut days: Vec<&Partition> = inbox
         .attached()
-        .filter(|day| inbox.has_begun(day, now) && inbox.policy().retains(day, now))
+        .filter(|day| inbox.has_begun(day, now) && !inbox.removal_rules().has_expired(day, now))
         .collect();
     days.reverse();
     days

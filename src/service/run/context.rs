@@ -27,6 +27,8 @@ pub(crate) struct Context {
     pub(crate) max_postponement: Duration,
     /// The longest wait for a lock that blocks inserts. `None` for the default.
     pub(crate) lock_timeout: Option<Duration>,
+    /// The longest time between two scheduled runs. `None` unless this process is the service.
+    pub(crate) schedule_interval: Option<Duration>,
     /// Cancelled on shutdown. A run then starts no further step.
     pub(crate) stop: CancellationToken,
     memory: Arc<Mutex<Memory>>,
@@ -53,6 +55,7 @@ impl Context {
             audit: Audit::default(),
             max_postponement: standbys::DEFAULT_MAX_POSTPONEMENT,
             lock_timeout: None,
+            schedule_interval: None,
             stop,
             memory: Arc::default(),
         }

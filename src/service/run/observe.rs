@@ -8,7 +8,7 @@ use uuid::Uuid;
 use super::Context;
 use crate::service::{
     error::{Error, Result},
-    inbox::{Advice, Inbox, Parent, Safeguards, Scope, Wraparound},
+    inbox::{Advice, Inbox, Parent, Scope, Wraparound},
     inspect::{Candidates, Discovered, Remembered, UnusableTable, discover},
     plan::{self, Conditions},
     postgres::{
@@ -30,6 +30,10 @@ pub(crate) struct Observation {
     /// `None` until the history of runs covers a day.
     pub(crate) wraparound: Option<Wraparound>,
     pub(crate) pause: Option<Pause>,
+    /// When the last pause ended, or when the current one will.
+    pub(crate) resumed_at: Option<DateTime<Utc>>,
+    /// The longest time between two scheduled runs. `None` unless this process is the service.
+    pub(crate) schedule_interval: Option<Duration>,
     /// Since when removals have been waiting for a standby, by the id of their inbox.
     pub(crate) postponements: HashMap<Uuid, Postponement>,
     /// The longest time for which this process postpones removals.
@@ -46,6 +50,7 @@ pub(crate) struct Metadata {
     remembered: Remembered,
     postponements: HashMap<Uuid, Postponement>,
     wraparound: Option<Wraparound>,
+    resumed_at: Option<DateTime<Utc>>,
 }
 
 impl Metadata {
@@ -63,6 +68,7 @@ impl Metadata {
         };
         let postponements = store.postponements().await?;
         let wraparound = store.wraparound().await?;
+        let resumed_at = store.end_of_last_pause().await?;
 
         let mut names = scope.named_tables();
         names.extend(remembered.inboxes.iter().map(|known| known.table.clone()));
@@ -79,6 +85,7 @@ impl Metadata {
             remembered,
             postponements,
             wraparound,
+            resumed_at,
         })
     }
 
@@ -95,11 +102,16 @@ impl Metadata {
         let Discovered {
             mut inboxes,
             mut unusable_tables,
-        } = discover(self.candidates, self.remembered, &scope.named_tables(), now);
+        } = discover(
+            self.candidates,
+            self.remembered,
+            &scope.named_tables(),
+            scope,
+            now,
+        );
         inboxes.retain(|inbox| scope.includes(inbox.name()));
         unusable_tables.retain(|table| scope.includes(&table.name));
         for inbox in &mut inboxes {
-            inbox.configured = Safeguards::of_settings(&scope.settings_for(inbox.name()));
             inbox.lock_timeout = context.lock_timeout;
         }
 
@@ -111,6 +123,8 @@ impl Metadata {
             postponements: self.postponements,
             max_postponement: context.max_postponement,
             pause,
+            resumed_at: self.resumed_at,
+            schedule_interval: context.schedule_interval,
             inboxes,
             unusable_tables,
         };
@@ -159,6 +173,8 @@ impl Observation {
         Conditions {
             clocks_agree: self.excessive_clock_difference().is_none(),
             wraparound,
+            resumed_at: self.resumed_at,
+            schedule_interval: self.schedule_interval,
             ..Conditions::at(self.now)
         }
     }

@@ -91,9 +91,11 @@ pub(crate) async fn store_observation(
         .map(|inbox| &inbox.parent)
         .collect();
     let mut store = Store::open(session).await?;
-    store.write(observation_sql(observation)).await?;
+    let stored_exact_times: HashMap<_, _> = store.exact_times().await?.into_iter().collect();
+    store
+        .write(observation_sql(observation, &stored_exact_times))
+        .await?;
     store.share_with(&tables).await?;
-    let stored_exact_times = store.exact_times().await?;
     request_doubled_counts(session, context, observation).await?;
 
     let exact_at = latest_exact_times(context, stored_exact_times);
@@ -128,7 +130,10 @@ async fn request_doubled_counts(
 
 /// Returns the statements that store an observation. They write neither runs nor events, so that
 /// the removal delay keeps counting if those tables cannot be written.
-fn observation_sql(observation: &Observation) -> Vec<Sql> {
+fn observation_sql(
+    observation: &Observation,
+    exact_times: &HashMap<Uuid, DateTime<Utc>>,
+) -> Vec<Sql> {
     let now = observation.now;
     let conditions = observation.conditions();
     let mut statements = Vec::new();
@@ -138,9 +143,11 @@ fn observation_sql(observation: &Observation) -> Vec<Sql> {
         if !inbox.parent.has_unreadable_policy() {
             statements.push(inboxes::save_sql(&inbox.stored));
         }
-        // Time with a wrong clock or paused maintenance must not count towards `removal_delay`.
-        if conditions.clocks_agree && !conditions.is_paused {
-            statements.push(partitions::save_sql(inbox, now));
+        if conditions.records_expiry() {
+            // Every run stores this time, unless the inbox is failing.
+            let last_run_at = exact_times.get(&inbox.stored.id).unwrap_or(&now);
+            let since_last_run = (now - *last_run_at).to_std().unwrap_or_default();
+            statements.push(partitions::save_sql(inbox, conditions, since_last_run));
         }
         if inbox.exposure(now).is_none() {
             exact_inboxes.push(inbox.stored.id);

@@ -36,7 +36,9 @@ pub(crate) async fn serve(
     let stop = stop.child_token();
     let mut tasks = JoinSet::new();
     let mut databases = Vec::new();
+    let schedule_interval = config.schedule.cron.longest_interval(crate::clock::now());
     for mut context in contexts {
+        context.schedule_interval = Some(schedule_interval);
         context.stop = stop.clone();
         let webhook = receiver.as_ref().map(Receiver::new_webhook);
         let (database, workers) = ManagedDatabase::new(context, config, webhook);

@@ -266,6 +266,44 @@ async fn an_unfinished_undo_is_a_warning_survives_midnight_and_can_be_cancelled(
     }
 }
 
+/// An inbox with a row in each of two days. Its next run would remove the first day.
+async fn inbox_with_an_expired_row() -> Scenario {
+    let scenario = Scenario::inbox_with(&["--retention=1d", "--removal-delay=0s"]).await;
+    scenario.live_days(1).await;
+    assert_eq!(scenario.deliver(2).await, Ok(1));
+    scenario.skip_days(2);
+    scenario
+}
+
+const KEEP_30_DAYS: &str = "[[inbox]]\nretention = '30d'";
+
+#[tokio::test]
+async fn the_repair_before_an_undo_removes_nothing_that_the_configuration_keeps() {
+    let scenario = inbox_with_an_expired_row().await;
+    let disable = "alter table inbox disable trigger inboxd_guard";
+    scenario.app.execute(disable).await;
+    let undo = scenario.inboxd(&UNDO).config(KEEP_30_DAYS);
+    undo.run().await.success();
+    let rows: i64 = scenario.app.value("select count(*) from inbox").await;
+    assert_eq!(rows, 2);
+}
+
+#[tokio::test]
+async fn cancelling_an_undo_removes_nothing_that_the_configuration_keeps_and_stores_no_setting() {
+    let scenario = inbox_with_an_expired_row().await;
+    // The undo then moves the first day's row, and fails.
+    let more_rows = "insert into inbox (message_id, topic)
+        select gen_random_uuid(), 'test' from generate_series(1, 1000)";
+    scenario.app.execute(more_rows).await;
+    interrupt_undo(&scenario).await;
+
+    let cancel = scenario.inboxd(&["adopt", "--undo", "--cancel"]);
+    cancel.config(KEEP_30_DAYS).run().await.success();
+    assert_eq!(scenario.deliver(1).await, Ok(0));
+    let policies = scenario.ok(&["policy", "--json"]).await.json();
+    assert_eq!(policies[0]["retention"], "1day");
+}
+
 #[tokio::test]
 async fn a_row_that_a_worker_has_locked_moves_after_its_commit_and_keeps_the_update() {
     let scenario = Scenario::inbox().await;

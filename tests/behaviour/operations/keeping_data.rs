@@ -1,7 +1,7 @@
 //! No partition is removed under a policy that the operator no longer has in mind.
 
 use chrono::TimeDelta;
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use crate::support::{
     Service, eventually,
@@ -79,6 +79,52 @@ async fn after_a_restore_a_running_service_removes_only_what_its_file_allows() {
     assert!(!scenario.exists(FIRST_PARTITION).await);
     scenario.ok(&["policy", "--retention=3d"]).await;
     service.wait_for_verdict("healthy").await;
+}
+
+#[tokio::test]
+async fn a_patch_that_a_restart_would_revert_is_a_warning_in_the_response_and_the_web_ui() {
+    let scenario = Scenario::inbox().await;
+    let service = serve_with_retention(&scenario, 8).await;
+    let patch = async |retention: &str| -> Value {
+        let request = service.request("PATCH", "/v1/inboxes/inbox/policy");
+        let response = request.json(&json!({ "retention": retention })).send();
+        response.await.unwrap().json().await.unwrap()
+    };
+    let page = async || {
+        let response = service.send("GET", "/inbox?name=inbox").await;
+        response.error_for_status().unwrap().text().await.unwrap()
+    };
+
+    let warning = "will override this policy: retention changes from 90 days to 8 days";
+    assert_mentions(&patch("90d").await["warnings"][0], warning);
+    assert!(page().await.contains(warning));
+
+    let reverted = patch("8d").await;
+    assert_eq!(reverted["retention"], "8days");
+    assert_eq!(reverted["pending_change"], Value::Null);
+    assert!(!page().await.contains("will override"));
+}
+
+#[tokio::test]
+async fn the_plan_of_a_service_has_only_the_removals_that_its_runs_would_make() {
+    let scenario = Scenario::inbox().await;
+    let config = "[[inbox]]\nretention = '2d'\nkeep_while = 'topic is null'";
+    let service = scenario.inboxd(&["serve"]).config(config).start();
+    let is_stored = "select where col_description('inbox'::regclass, 4) ~ 'topic is null'";
+    scenario.wait_for(is_stored).await;
+    let plans_drop = async || {
+        let plan = service.send("GET", "/v1/plan?days=6").await;
+        plan.text().await.unwrap().contains(r#""action":"drop""#)
+    };
+
+    for (flags, expected) in [
+        (["--retention=1d", "--keep-while=topic is null"], true),
+        (["--retention=90d", "--keep-while=topic is null"], false),
+        (["--retention=2d", "--keep-while="], false),
+    ] {
+        scenario.ok(&[&["policy"], &flags[..]].concat()).await;
+        assert_eq!(plans_drop().await, expected, "{flags:?}");
+    }
 }
 
 #[tokio::test]

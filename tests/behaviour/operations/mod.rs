@@ -9,6 +9,7 @@ mod first_start;
 mod full_disk;
 mod holds;
 mod keeping_data;
+mod overdue;
 mod policies;
 mod policy_changes;
 mod repair;

@@ -51,7 +51,8 @@ const PREPARED_STATEMENTS: &str = "The table loses the column inbox_day. A prepa
 const DROP_RETRIES: usize = 9;
 
 pub(crate) struct Undo {
-    /// A context that is limited to the table, without settings that would change its policy.
+    /// A context that is limited to the table. The runs of an undo store none of its settings, but
+    /// remove nothing that those keep.
     pub(crate) context: Context,
     pub(crate) name: QualifiedName,
     /// The longest that inserts wait at a time.

@@ -165,6 +165,12 @@ impl<'a> Store<'a> {
         self.read_optional(pause::select_sql()).await
     }
 
+    /// Returns when the latest pause has ended, or will end. `None` if none is on record.
+    pub(crate) async fn end_of_last_pause(&mut self) -> Result<Option<DateTime<Utc>>> {
+        let end: Option<pause::End> = self.read_optional(pause::select_end_sql()).await?;
+        Ok(end.map(|end| end.at))
+    }
+
     pub(crate) async fn open_problems(&mut self) -> Result<Vec<OpenProblem>> {
         self.read(problems::select_sql()).await
     }

@@ -1,12 +1,13 @@
 //! `inboxd.partitions`: the partitions that runs have seen, and how long each has been expired.
 
-use chrono::{DateTime, Utc};
+use std::time::Duration;
+
 use serde::Deserialize;
 use uuid::Uuid;
 
 use crate::service::{
-    inbox::{Inbox, Partition, PartitionRow, QualifiedName, Stage},
-    plan::expiry,
+    inbox::{Expiry, Inbox, Partition, PartitionRow, QualifiedName, Stage},
+    plan::{Conditions, expiry_after_run},
     postgres::{Sql, sql},
 };
 
@@ -22,7 +23,7 @@ pub(super) fn select_sql() -> Sql {
 }
 
 /// Records an inbox's partitions. A partition that has vanished keeps its row, to be reported.
-pub(crate) fn save_sql(inbox: &Inbox, now: DateTime<Utc>) -> Sql {
+pub(crate) fn save_sql(inbox: &Inbox, conditions: Conditions, since_last_run: Duration) -> Sql {
     // `names` includes the vanished partitions, so their rows are not deleted. `rows` leaves them
     // out, so their rows are not overwritten either.
     let names: Vec<String> = inbox
@@ -38,7 +39,7 @@ pub(crate) fn save_sql(inbox: &Inbox, now: DateTime<Utc>) -> Sql {
             name: day.name.clone(),
             table_oid: day.oid,
             range: day.range,
-            expiry: expiry(day, inbox.removal_rules(), now),
+            expiry: expiry_after_run(day, inbox.removal_rules(), conditions, since_last_run),
             is_removing: day.is_removing(),
         })
         .collect();
@@ -73,11 +74,15 @@ pub(crate) fn begin_removal_sql(inbox: &Inbox, partition: &QualifiedName) -> Sql
     )
 }
 
-/// Forgets how long a partition has been expired, so that the delay before its removal starts
-/// again.
-pub(crate) fn restart_removal_delay_sql(inbox: &Inbox, partition: &QualifiedName) -> Sql {
+/// Replaces what runs have recorded about a partition's expiry.
+pub(crate) fn set_expiry_sql(
+    inbox: &Inbox,
+    partition: &QualifiedName,
+    expiry: Option<Expiry>,
+) -> Sql {
     sql!(
-        "update inboxd.partitions set expiry = null where {row}",
+        "update inboxd.partitions set expiry = {expiry} where {row}",
+        expiry = expiry.as_ref().map(Sql::json),
         row = row_condition_sql(inbox, partition)
     )
 }

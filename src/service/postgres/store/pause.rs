@@ -14,6 +14,25 @@ pub(crate) struct Pause {
     pub(crate) reason: String,
 }
 
+/// The description of the history event of `inboxd resume`.
+pub(crate) const RESUME_EVENT: &str = "resume";
+
+#[derive(Deserialize)]
+pub(super) struct End {
+    pub(super) at: DateTime<Utc>,
+}
+
+/// Returns the query for the end of the latest pause. One that has run out keeps its row.
+pub(super) fn select_end_sql() -> Sql {
+    sql!(
+        "select until as at from inboxd.pause
+         union all
+         select at from inboxd.events where description = {RESUME_EVENT} and at <= now()
+         order by at desc limit 1",
+        RESUME_EVENT
+    )
+}
+
 pub(super) fn select_sql() -> Sql {
     sql!("select until, reason from inboxd.pause where until > now()")
 }

@@ -207,7 +207,19 @@ pub(super) async fn acknowledge_publication(
     Ok(StatusCode::NO_CONTENT)
 }
 
+/// A policy after a change.
+#[derive(Serialize)]
+pub(super) struct ChangedPolicy {
+    #[serde(flatten)]
+    policy: Policy,
+    pending_change: Option<String>,
+    warnings: Vec<String>,
+}
+
 /// Changes the settings given in the body, such as `{"retention": "30d"}`. Returns the new policy.
+///
+/// The response also has the list `warnings`. If the service's configuration will override the new
+/// policy at the next start, the field `pending_change` describes how.
 #[utoipa::path(
     patch, path = "/v1/inboxes/{name}/policy", params(("name" = String, Path), ReasonQuery),
     request_body = Object, responses((status = 200, body = Object))
@@ -217,13 +229,17 @@ pub(super) async fn change_policy(
     Path(name): Path<QualifiedName>,
     Query(query): Query<ReasonQuery>,
     Body(settings): Body<Settings>,
-) -> ApiResult<Json<Policy>> {
+) -> ApiResult<Json<ChangedPolicy>> {
     require_changeable(&settings)?;
     let context = database.command_context(Some(name), query.reason);
     let changed = database
         .execute_and_refresh(policy::change_one(&context, &settings))
         .await?;
-    Ok(Json(changed.policy))
+    Ok(Json(ChangedPolicy {
+        warnings: changed.warnings(),
+        pending_change: changed.pending_change,
+        policy: changed.policy,
+    }))
 }
 
 /// Refuses the settings that the HTTP API may not change.

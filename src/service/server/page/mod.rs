@@ -18,6 +18,7 @@ use self::{
     tiles::{Tile, tiles},
 };
 use crate::service::{
+    commands::policy::override_warning,
     health::{InboxView, PartitionState, PartitionView, Problem, Snapshot, Status},
     inbox::{Day, QualifiedName},
     postgres::{Event, RunRecord, messages::Message, store::runs::StepOutcome},
@@ -240,6 +241,10 @@ impl InboxPage<'_> {
             .into_iter()
             .map(|(name, value)| (name, unquoted(&value)))
             .collect()
+    }
+
+    fn policy_warning(&self) -> Option<String> {
+        self.inbox.pending_change.as_deref().map(override_warning)
     }
 }
 

@@ -1,0 +1,104 @@
+//! Warns about partitions that still exist long after they should have been removed, whatever the
+//! cause. This is a net under the specific warnings, so it stays quiet if one explains the delay.
+
+use chrono::{DateTime, Utc};
+
+use super::{Problem, ProblemKind};
+use crate::service::{
+    format,
+    inbox::{Inbox, Partition},
+    plan::{overdue_at, removal_at},
+    run::{Observation, command::Command},
+};
+
+/// Returns the warning for one inbox. `known` has all other problems of the database.
+pub(super) fn problem(
+    inbox: &Inbox,
+    observation: &Observation,
+    known: &[Problem],
+    inboxd: &Command,
+) -> Option<Problem> {
+    let (rules, conditions) = (inbox.removal_rules(), observation.conditions());
+    let is_explained = |day: &Partition| {
+        known
+            .iter()
+            .filter(|problem| problem.inboxes.is_empty() || problem.inboxes.contains(inbox.name()))
+            .any(|problem| explains(problem.kind, day))
+    };
+    let overdue: Vec<&Partition> = inbox
+        .partitions
+        .iter()
+        .filter(|day| overdue_at(day, rules, conditions).is_some_and(|at| at < conditions.now))
+        .filter(|day| !is_explained(day))
+        .collect();
+
+    let oldest = overdue.first()?;
+    let due_at = rules.expires_at(&oldest.as_if_closed())? + rules.delay;
+    let summary = match overdue.len() {
+        1 => "a partition is overdue for removal".into(),
+        number => format!("{number} partitions are overdue for removal"),
+    };
+    let (cause, remedy) = cause_and_remedy(oldest, inbox, conditions.now, inboxd);
+    let problem = Problem::warning(ProblemKind::OverduePartition, summary)
+        .detail(format!(
+            "The partition {} was due for removal on {}. {cause} Messages are not affected, but \
+             the inbox keeps growing.",
+            oldest.name,
+            format::date(due_at)
+        ))
+        .remedy(remedy);
+    Some(problem)
+}
+
+/// Whether a problem of this kind says why the partition has not been removed. `Removal` includes
+/// the partitions that `keep_while` keeps.
+fn explains(kind: ProblemKind, partition: &Partition) -> bool {
+    match kind {
+        ProblemKind::Removal
+        | ProblemKind::DefaultPartition
+        | ProblemKind::UnfinishedUndo
+        | ProblemKind::Clock
+        | ProblemKind::RunFailed => true,
+        // These keep a run from closing partitions.
+        ProblemKind::Filter | ProblemKind::Guard => partition.retained_from.is_none(),
+        // No run has taken place lately. Only a run could record how often that is to be expected.
+        ProblemKind::MissingPartition => partition.expiry.is_none_or(|expiry| expiry.was_held),
+        _ => false,
+    }
+}
+
+/// Says how far the removal of a partition has come, and what usually keeps it there.
+fn cause_and_remedy(
+    partition: &Partition,
+    inbox: &Inbox,
+    now: DateTime<Utc>,
+    inboxd: &Command,
+) -> (String, String) {
+    let run = inboxd.with("run");
+    match removal_at(partition, inbox.removal_rules(), now) {
+        None => (
+            "It has not been closed to inserts, so its retention period has not begun.".into(),
+            format!("Run {run}, and fix the cause of any error that it reports."),
+        ),
+        Some(at) if at <= now => (
+            "It is waiting for a scheduled maintenance run.".into(),
+            format!(
+                "Run {run}. The service removes partitions only at the times in schedule.cron, \
+                 which are in UTC, so make sure that it is running at those times."
+            ),
+        ),
+        Some(at) => (
+            format!(
+                "Its removal delay ends at {} or later, because maintenance runs were missed or \
+                 the delay was restarted.",
+                format::time(at)
+            ),
+            format!(
+                "After an outage or a single change, no action is needed. Otherwise, check {} for \
+                 repeated policy changes, retention holds or pauses, and give all inboxd processes \
+                 and deployment scripts the same settings.",
+                inboxd.with("history")
+            ),
+        ),
+    }
+}

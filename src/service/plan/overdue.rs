@@ -1,0 +1,236 @@
+//! Decides when a partition that should have been removed is overdue. [`overdue_at`] has the rules.
+//!
+//! Whatever they depend on is recorded with the partition's expiry, so a new process, and one that
+//! does not know the schedule, comes to the same result as the service. None of it affects removals.
+
+use std::time::Duration;
+
+use chrono::{DateTime, TimeDelta, Utc};
+
+use super::{Conditions, expire::expiry};
+use crate::service::inbox::{Allowance, Expiry, Partition, RemovalRules, Stage};
+
+/// The time beyond what the runs need, so that a short outage causes no warning.
+const GRACE: Duration = Duration::from_hours(3 * 24);
+
+/// The time after which a partition is overdue, or `None` if it is meant to stay.
+///
+/// 1. A partition is meant to stay if it is held, or maintenance is paused, or inboxd does not
+///    manage it, or somebody has detached it by hand.
+/// 2. The time counts from its expiry. If it was never closed, its retention counts from the end of
+///    its range.
+/// 3. The first release, the first resume and the first change of the policy after the expiry each
+///    start the count again. Later ones do not, so that nothing can postpone it for ever.
+/// 4. The partition gets the time that the runs need to remove it, plus [`GRACE`].
+pub(crate) fn overdue_at(
+    partition: &Partition,
+    rules: RemovalRules,
+    conditions: Conditions,
+) -> Option<DateTime<Utc>> {
+    let is_ours = partition.marker.is_some()
+        && (partition.stage == Stage::Attached || partition.is_removing());
+    if !is_ours || partition.is_held() || conditions.is_paused {
+        return None;
+    }
+
+    let expires_at = rules.expires_at(&partition.as_if_closed())?;
+    let allowance = current_allowance(partition, expires_at, rules, conditions);
+    let fresh_starts = [
+        allowance.released_at,
+        allowance.resumed_at,
+        allowance.changed_at,
+    ];
+    let start = fresh_starts
+        .into_iter()
+        .flatten()
+        .fold(expires_at, Ord::max);
+
+    // The recorded interval is untrusted, and may be too long for any date.
+    let allowed = time_for_runs(rules.delay, allowance.run_interval).saturating_add(GRACE);
+    start.checked_add_signed(TimeDelta::from_std(allowed).ok()?)
+}
+
+/// The longest time from a partition's expiry to its removal, with one run in each `interval`.
+fn time_for_runs(delay: Duration, interval: Duration) -> Duration {
+    if delay.is_zero() {
+        return interval;
+    }
+    // The delay begins with one run and ends with another. It takes at least three runs in all.
+    let first_and_last_run = interval.saturating_mul(2);
+    first_and_last_run.saturating_add(delay.max(interval))
+}
+
+/// The recorded allowance, completed with what has happened since the last run.
+fn current_allowance(
+    partition: &Partition,
+    expires_at: DateTime<Utc>,
+    rules: RemovalRules,
+    conditions: Conditions,
+) -> Allowance {
+    let recorded = recorded_allowance(partition);
+    let is_since_expiry = |at: &DateTime<Utc>| (expires_at..=conditions.now).contains(at);
+    let first = |recorded: Option<DateTime<Utc>>, latest: Option<DateTime<Utc>>| {
+        recorded.into_iter().chain(latest).find(is_since_expiry)
+    };
+    Allowance {
+        released_at: recorded.released_at.filter(is_since_expiry),
+        resumed_at: first(recorded.resumed_at, conditions.resumed_at),
+        changed_at: first(recorded.changed_at, rules.changed_at),
+        run_interval: conditions
+            .schedule_interval
+            .unwrap_or(recorded.run_interval),
+    }
+}
+
+fn recorded_allowance(partition: &Partition) -> Allowance {
+    let recorded = partition.expiry.map(|expiry| expiry.allowance);
+    recorded.unwrap_or_default()
+}
+
+/// What a run records about a partition's expiry. `None` if it has not expired.
+///
+/// The service records the interval of its schedule. `inboxd run` cannot know how often it is
+/// started, so it takes the longest interval that it has seen since the partition expired.
+pub(crate) fn expiry_after_run(
+    partition: &Partition,
+    rules: RemovalRules,
+    conditions: Conditions,
+    since_last_run: Duration,
+) -> Option<Expiry> {
+    if partition.is_held() && rules.has_expired(partition, conditions.now) {
+        return expiry_after_hold(partition, rules, None);
+    }
+
+    let expiry = expiry(partition, rules, conditions.now)?;
+    let expires_at = rules.expires_at(partition)?;
+    let mut allowance = current_allowance(partition, expires_at, rules, conditions);
+    if conditions.schedule_interval.is_none() {
+        allowance.run_interval = allowance.run_interval.max(since_last_run);
+    }
+    Some(Expiry {
+        allowance,
+        ..expiry
+    })
+}
+
+/// What to record about a partition that is held, or whose last hold ends at `released_at`. Its
+/// removal delay starts again, but its allowance stays.
+pub(crate) fn expiry_after_hold(
+    partition: &Partition,
+    rules: RemovalRules,
+    released_at: Option<DateTime<Utc>>,
+) -> Option<Expiry> {
+    let released_at = released_at.filter(|at| rules.has_expired(partition, *at));
+    let unseen = released_at.map(|at| Expiry::new(Duration::ZERO, at));
+    let mut expiry = partition.expiry.or(unseen)?;
+    expiry.was_held = true;
+    expiry.allowance.released_at = expiry.allowance.released_at.or(released_at);
+    Some(expiry)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::service::fixtures::*;
+
+    /// When day 18 is overdue. It expires on 22 December, and the removal delay is a day.
+    fn overdue(facts: &Facts) -> Option<DateTime<Utc>> {
+        let inbox = facts.inbox();
+        overdue_at(
+            &inbox.partitions[0],
+            inbox.removal_rules(),
+            facts.conditions,
+        )
+    }
+
+    fn run(facts: &mut Facts, now: DateTime<Utc>, since_last_run: Duration) {
+        facts.conditions.now = now;
+        let inbox = facts.inbox();
+        let rules = inbox.removal_rules();
+        facts.row(18).expiry = expiry_after_run(
+            &inbox.partitions[0],
+            rules,
+            facts.conditions,
+            since_last_run,
+        );
+    }
+
+    fn release(facts: &mut Facts, now: DateTime<Utc>) {
+        let inbox = facts.inbox();
+        facts.row(18).expiry =
+            expiry_after_hold(&inbox.partitions[0], inbox.removal_rules(), Some(now));
+    }
+
+    fn resume(facts: &mut Facts, now: DateTime<Utc>) {
+        facts.conditions.resumed_at = Some(now);
+    }
+
+    fn change_policy(facts: &mut Facts, now: DateTime<Utc>) {
+        facts.change_policy(|stored| stored.changed_at = Some(now));
+    }
+
+    #[test]
+    fn a_day_is_overdue_three_days_after_the_runs_should_have_removed_it() {
+        cases! {
+            given facts = Facts::guarded();
+            check overdue(&facts);
+
+            unchanged() => Some(at(26, 0));
+            facts.conditions.schedule_interval = Some(HOUR) => Some(at(26, 2));
+            facts.conditions.schedule_interval = Some(2 * DAY) => Some(at(31, 0));
+            {
+                facts.conditions.schedule_interval = Some(2 * DAY);
+                facts.change_policy(|stored| stored.policy.removal_delay = Duration::ZERO);
+            } => Some(at(27, 0));
+            facts.configure_retention(5) => Some(at(28, 0));
+            facts.change_guard(|state| state.closings.clear()) => Some(at(26, 0));
+            { facts.detach(18); facts.row(18).is_removing = true } => Some(at(26, 0));
+
+            facts.hold(18) => None;
+            facts.conditions.is_paused = true => None;
+            facts.day(18).comment = None => None;
+            facts.detach(18) => None;
+        }
+    }
+
+    #[test]
+    fn only_the_first_release_resume_or_change_grants_a_fresh_allowance() {
+        for excuse in [release, resume, change_policy] {
+            let mut facts = Facts::guarded();
+            excuse(&mut facts, at(21, 0));
+            assert_eq!(overdue(&facts), Some(at(26, 0)));
+
+            for number in 24..30 {
+                excuse(&mut facts, at(number, 0));
+                facts.conditions.now = at(number, 0);
+                assert_eq!(overdue(&facts), Some(at(28, 0)));
+                run(&mut facts, at(number, 1), Duration::ZERO);
+            }
+        }
+    }
+
+    #[test]
+    fn a_process_without_a_schedule_uses_the_interval_that_runs_have_recorded() {
+        let run_as_service = |facts: &mut Facts, interval| {
+            facts.conditions.schedule_interval = Some(interval);
+            run(facts, at(22, 12), 9 * DAY);
+            facts.conditions.schedule_interval = None;
+        };
+        cases! {
+            given facts = Facts::guarded().with(|facts| run(facts, at(22, 1), 2 * DAY));
+            check overdue(&facts);
+
+            unchanged() => Some(at(31, 0));
+            run(&mut facts, at(22, 2), HOUR) => Some(at(31, 0));
+            run_as_service(&mut facts, DAY) => Some(at(28, 0));
+            run(&mut facts, at(22, 2), Duration::MAX) => None;
+        }
+    }
+
+    #[test]
+    fn the_expiry_that_version_0_6_has_recorded_still_counts() {
+        let old = r#"{"lasted":"3h","last_seen":"2026-12-22T10:00:00Z"}"#;
+        let expiry: Expiry = serde_json::from_str(old).unwrap();
+        assert_eq!(expiry, Expiry::new(3 * HOUR, at(22, 10)));
+    }
+}

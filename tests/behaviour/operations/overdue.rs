@@ -1,0 +1,69 @@
+//! Whatever protects a partition from removal does not keep it for ever in silence.
+
+use chrono::TimeDelta;
+
+use crate::support::scenario::{FIRST_DAY, FIRST_PARTITION, Scenario};
+
+const OVERDUE: &str = "inbox: a partition is overdue for removal";
+
+/// Starts a service with this schedule, and returns its problems after its first run. The run is
+/// not at a scheduled time, so it removes nothing.
+async fn serve_briefly(scenario: &Scenario, cron: &str) -> Vec<String> {
+    let started = scenario.server.clock.now();
+    let config = format!("observer.interval = '200ms'\nschedule.cron = '{cron}'");
+    let service = scenario.inboxd(&["serve"]).config(&config).start();
+    let status = service.status_after("/last_run/started_at", started).await;
+    let problems = status["problems"].as_array().unwrap().iter();
+    problems
+        .map(|problem| problem["title"].as_str().unwrap().to_owned())
+        .collect()
+}
+
+/// An inbox whose first partition expired a week ago. No run has taken place since.
+async fn long_expired() -> Scenario {
+    let scenario = Scenario::inbox_with(&["--retention=1d"]).await;
+    scenario.live_days(1).await;
+    scenario.skip_days(8);
+    scenario
+}
+
+#[tokio::test]
+async fn a_service_that_never_runs_at_its_scheduled_time_warns_of_overdue_partitions() {
+    let scenario = long_expired().await;
+    assert_eq!(serve_briefly(&scenario, "0 3 * * 0").await, [""; 0]);
+    assert_eq!(scenario.problems().await, [""; 0]);
+
+    assert_eq!(serve_briefly(&scenario, "0 15 * * *").await, [OVERDUE]);
+    assert_eq!(scenario.problems().await, [OVERDUE]);
+    assert!(scenario.is_attached(FIRST_PARTITION).await);
+}
+
+#[tokio::test]
+async fn a_release_or_a_resume_gives_an_overdue_partition_more_time() {
+    let release: [&[&str]; 2] = [&["hold", FIRST_DAY], &["release", FIRST_DAY]];
+    let resume: [&[&str]; 2] = [&["pause", "--for=1h"], &["resume"]];
+    for commands in [release, resume] {
+        let scenario = long_expired().await;
+        assert_eq!(serve_briefly(&scenario, "0 15 * * *").await, [OVERDUE]);
+        for command in commands {
+            scenario.ok(command).await;
+            assert_eq!(scenario.problems().await, [""; 0], "{command:?}");
+        }
+    }
+}
+
+#[tokio::test]
+async fn a_daily_deployment_with_a_shorter_retention_does_not_stop_removals() {
+    let scenario = Scenario::inbox_with(&["--retention=3d"]).await;
+    scenario.live_days(1).await;
+    scenario.skip_days(3);
+    for _ in 0..2 {
+        assert!(scenario.is_attached(FIRST_PARTITION).await);
+        scenario.server.clock.step(TimeDelta::hours(12));
+        let cron_job = scenario.inboxd(&["run"]).env("INBOXD_RETENTION", "3d");
+        cron_job.run().await.success();
+        scenario.server.clock.step(TimeDelta::hours(12));
+        scenario.ok(&["init", "--retention=2d"]).await;
+    }
+    assert!(!scenario.exists(FIRST_PARTITION).await);
+}
