@@ -1,7 +1,7 @@
 //! Decides when a partition that should have been removed is overdue. [`overdue_at`] has the rules.
 //!
 //! Whatever they depend on is recorded with the partition's expiry, so a new process, and one that
-//! does not know the schedule, comes to the same result as the service. None of it affects removals.
+//! does not know the schedule, comes to the same result as the service. No removal depends on it.
 
 use std::time::Duration;
 
