@@ -71,7 +71,8 @@ impl Failure {
     /// does. When the message has used up its attempts, it is moved to the dead-letter queue.
     ///
     /// If 10 different messages fail in a row (the default threshold), the consumer
-    /// [pauses](super::broker#if-every-message-fails) instead of using up their attempts.
+    /// [pauses](super::broker#if-every-message-fails). Do not rely on that during an outage of
+    /// another service, but return [`Failure::retry_after`].
     pub fn retry(reason: impl Into<BoxError>) -> Self {
         Self(Request::Retry(reason.into()))
     }

@@ -4,7 +4,7 @@ use std::{fmt, sync::Mutex, time::Duration};
 
 use futures_util::TryFutureExt;
 use sqlx::PgPool;
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout};
 use tokio_util::sync::CancellationToken;
 use tracing::Span;
 
@@ -76,7 +76,8 @@ impl Consumer {
     /// Messages with the same ordering key are processed in the order in which the broker delivers
     /// them, even across retries. They do not delay messages with other keys. Messages for which
     /// `key` returns `None` are processed in any order. When a message has been dead-lettered, the
-    /// consumer continues with the next message that has the same key.
+    /// consumer continues with the next message that has the same key. After a restart, however,
+    /// [a dead-lettered message can run again](super#dead-letters), out of order.
     ///
     /// `key` is called once for each delivery. If `key` panics, the delivery is never passed to the
     /// handler, because its place in the order is unknown.
@@ -179,8 +180,8 @@ impl Consumer {
     }
 
     /// Sets how many times the handler may fail for a message before that message is dead-lettered.
-    /// The default is 8 attempts, which take about 20 seconds with the default backoff. Failures
-    /// use up no attempts while the consumer is [paused](super#if-every-message-fails).
+    /// The default is 8 attempts, which take about 20 seconds with the default backoff. A
+    /// [pause](super#if-every-message-fails) can give a message more attempts, but never fewer.
     ///
     /// A lost database connection normally uses up no attempt, but a message can itself crash its
     /// database session. If a message loses its connection 8 times in a row while the database
@@ -200,6 +201,9 @@ impl Consumer {
     ///
     /// Time does not count towards this limit during an outage that affects all messages, or while
     /// the consumer is paused. Lock waits and deadlocks never count towards it either.
+    ///
+    /// If a message is still failing after this time without using up attempts, for example because
+    /// the handler keeps postponing it, the consumer logs a warning at this interval.
     pub fn with_patience(mut self, patience: Duration) -> Self {
         self.settings.retry.patience = patience;
         self
@@ -362,6 +366,7 @@ impl Consumer {
             None => return Ok(()),
         }
 
+        source.set_health(self.health.clone());
         let progress = Progress::default();
         let receiver = Receiver::new(source, self.settings.demand, &self.health, &progress);
         let pause = Pause::new(self.settings.pause_threshold, self.settings.retry.backoff);
@@ -372,6 +377,7 @@ impl Consumer {
             stopping,
             system: S::SYSTEM,
             pause: Mutex::new(pause),
+            stuck_logged_at: Mutex::new(Instant::now()),
         };
         tokio::select! {
             result = Dispatcher::new(&worker).run(receiver.into_stream(), handler) => result,

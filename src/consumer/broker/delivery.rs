@@ -31,8 +31,11 @@ pub struct Delivery<Id = MessageId> {
     /// The key of the Kafka record. If the message has no such key, this is the ordering key from
     /// [`Consumer::ordered_by`](super::Consumer::ordered_by), if there is one.
     pub key: Option<Vec<u8>>,
-    /// The body of the message. It is empty for a Kafka tombstone.
+    /// The body of the message. It is empty for a [tombstone](Delivery::is_tombstone).
     pub payload: Vec<u8>,
+    /// Whether the message is a Kafka record whose value is null, which deletes its key from a
+    /// compacted topic. It is false for an empty value, and always on other brokers.
+    pub is_tombstone: bool,
     /// The headers of the message, as pairs of a name and a value in bytes. Use
     /// [`Delivery::header`] to read a header as text.
     pub headers: Vec<(String, Vec<u8>)>,
@@ -41,15 +44,16 @@ pub struct Delivery<Id = MessageId> {
     pub timestamp: Option<DateTime<Utc>>,
     /// The number of this attempt to process the message, starting at 1. It increases when the
     /// handler fails or postpones the message. It does not increase for a failure during a database
-    /// outage, or while the consumer is [paused](super#if-every-message-fails). It starts again at
-    /// 1 if the broker redelivers the message.
+    /// outage, or for one that a [pause](super#if-every-message-fails) does not count. It starts
+    /// again at 1 if the broker redelivers the message.
     pub attempt: u32,
     /// The id from the `message-id` property on RabbitMQ, or from the `Nats-Msg-Id` header on NATS.
     /// It is `None` if that value is missing or is not a valid id, and always on Kafka.
     pub id_property: Option<MessageId>,
     /// The position of the message in the broker's log. Its format depends on the broker:
     ///
-    /// - On Kafka, it is `kafka:TOPIC:PARTITION:OFFSET`.
+    /// - On Kafka, it is `kafka:TOPIC:PARTITION:OFFSET`. [`Delivery::kafka_partition`] and
+    ///   [`Delivery::kafka_offset`] return the two numbers.
     /// - On NATS, it is `nats:STREAM@TIME:SEQUENCE`, where `TIME` is the Unix time in nanoseconds
     ///   at which the server stored the message.
     /// - On RabbitMQ, it is `None`.
@@ -64,6 +68,7 @@ impl RawDelivery {
             topic: topic.into(),
             key: None,
             payload: payload.into(),
+            is_tombstone: false,
             headers: Vec::new(),
             timestamp: None,
             attempt: 1,
@@ -96,6 +101,39 @@ impl<Id> Delivery<Id> {
         str::from_utf8(value).ok()
     }
 
+    /// Returns the number of the record's Kafka partition, starting at 0, or `None` if the message
+    /// is not from Kafka. It is read from [`Delivery::position`], so a replayed dead letter has the
+    /// partition of the original record.
+    ///
+    /// # Examples
+    /// ```
+    /// let mut delivery = inboxd::consumer::broker::Delivery::new("orders", "");
+    /// assert_eq!(delivery.kafka_partition(), None);
+    ///
+    /// delivery.position = Some("kafka:orders:2:1500".into());
+    /// assert_eq!(delivery.kafka_partition(), Some(2));
+    /// assert_eq!(delivery.kafka_offset(), Some(1500));
+    /// ```
+    #[must_use]
+    pub fn kafka_partition(&self) -> Option<i32> {
+        self.kafka_position().map(|(partition, _)| partition)
+    }
+
+    /// Returns the record's offset in its [Kafka partition](Delivery::kafka_partition), or `None`
+    /// if the message is not from Kafka. A replayed dead letter has the offset of the original
+    /// record.
+    #[must_use]
+    pub fn kafka_offset(&self) -> Option<i64> {
+        self.kafka_position().map(|(_, offset)| offset)
+    }
+
+    fn kafka_position(&self) -> Option<(i32, i64)> {
+        let position = self.position.as_deref()?.strip_prefix("kafka:")?;
+        let (rest, offset) = position.rsplit_once(':')?;
+        let (_topic, partition) = rest.rsplit_once(':')?;
+        Some((partition.parse().ok()?, offset.parse().ok()?))
+    }
+
     pub(super) fn into_raw(self) -> RawDelivery {
         self.replace_id(())
     }
@@ -106,6 +144,7 @@ impl<Id> Delivery<Id> {
             topic: self.topic,
             key: self.key,
             payload: self.payload,
+            is_tombstone: self.is_tombstone,
             headers: self.headers,
             timestamp: self.timestamp,
             attempt: self.attempt,

@@ -59,13 +59,15 @@ pub enum Status {
     /// The consumer is processing new messages. Some messages may still be waiting for a retry (see
     /// [`Health::waiting`]).
     Working,
-    /// The consumer has been unable to process any new message for at least two seconds. The string
-    /// describes the cause, which is one of the following:
+    /// One of the following problems has lasted for at least two seconds. The string describes it.
     ///
     /// - The broker or the database has an outage.
     /// - [Every message fails](super#if-every-message-fails).
     /// - Waiting messages have filled the [prefetch](super::Consumer::with_prefetch), so the
     ///   consumer has no room for a new message.
+    /// - Kafka has a partial outage: the group has no coordinator or cannot be joined, a partition
+    ///   has no reachable leader, or offsets cannot be committed. The consumer still processes the
+    ///   records that it can fetch.
     Paused(String),
     /// [`Consumer::run`](super::Consumer::run) has ended.
     Stopped,
@@ -94,6 +96,9 @@ pub(super) enum Problem {
     /// The consumer is paused: see `pause.rs`.
     EveryMessageFails,
     PrefetchFull,
+    /// Some brokers answer, but not all that the consumer needs: see `kafka/outages.rs`.
+    #[cfg(feature = "kafka")]
+    PartialOutage,
 }
 
 impl State {

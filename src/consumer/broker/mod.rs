@@ -9,21 +9,29 @@
 //! which requires its broker's [Cargo feature](crate#features). In tests, use [`MemorySource`].
 //!
 //! ```no_run
-//! use std::{collections::HashMap, sync::Arc};
+//! use std::{sync::Arc, time::Duration};
 //! use inboxd::consumer::{Failure, Inbox, broker::{Consumer, Delivery, IdSource, Source}};
 //! use sqlx::{PgConnection, PgPool};
 //! use tokio::signal::unix::{SignalKind, signal};
+//! # struct PriceService;
+//! # impl PriceService {
+//! #     async fn look_up(&self, _: &str) -> std::io::Result<Option<i64>> { Ok(None) }
+//! # }
 //!
 //! struct Shop {
-//!     prices: HashMap<String, i64>,
+//!     prices: PriceService,
 //! }
 //!
 //! impl Shop {
 //!     // The table is `orders (id text primary key, cents bigint)`. A test can call this with a
 //!     // transaction of its own, and `Delivery::new(topic, payload).with_id(id)`.
 //!     async fn order(&self, database: &mut PgConnection, order: &Delivery) -> anyhow::Result<()> {
+//!         // No retry can fix a bad message, so it is dead-lettered at once.
 //!         let item: String = serde_json::from_slice(&order.payload).map_err(Failure::reject)?;
-//!         let cents = self.prices.get(&item).ok_or_else(|| Failure::reject("unknown item"))?;
+//!         // If another service is down, the message waits for as long as necessary.
+//!         let wait = |outage| Failure::retry_after(Duration::from_secs(10), outage);
+//!         let price = self.prices.look_up(&item).await.map_err(wait)?;
+//!         let cents = price.ok_or_else(|| Failure::reject("unknown item"))?;
 //!         let insert = sqlx::query("insert into orders (id, cents) values ($1, $2)");
 //!         insert.bind(order.id.as_str()).bind(cents).execute(database).await?;
 //!         Ok(())
@@ -77,52 +85,31 @@
 //! messages continue to be processed. The *prefetch* is [the limit](Consumer::with_prefetch) on the
 //! number of messages that the consumer keeps in memory.
 //!
+//! # If a dependency is down
+//!
+//! **Return [`Failure::retry_after`] if a service that your handler needs is unavailable.** It uses
+//! up no attempts, so the outage causes no dead letters, however long it lasts. With any other
+//! error, the consumer cannot tell the outage from a bad message, and only the pause protects you.
+//!
 //! # If every message fails
 //!
-//! A broken deployment, or an outage of another service, makes good messages fail. To keep those
-//! messages out of the dead-letter queue, the consumer *pauses*, and [`Health`] reports the last
-//! error. The consumer uses the following rules to tell bad messages from an outage. With
-//! [`Consumer::with_pause_threshold`], you can change their threshold of 10 messages, or turn the
-//! pause off.
+//! The *pause* is a safety net for failures that your handler does not expect, such as a broken
+//! deployment. When [10 different messages] have failed in a row, the consumer slows its retries
+//! down, and [`Health`] reports the last error. New messages are still tried at once, and the pause
+//! ends as soon as a handler commits. The consumer guarantees the following:
 //!
-//! 1. A message becomes *suspect* if it fails and the handler then commits another message, because
-//!    that suggests a fault in the failed message itself. A commit makes no message suspect if it
-//!    ends a pause that was probably caused by an outage.
-//! 2. The consumer pauses when 10 different messages have failed in a row. Suspect messages count
-//!    only if a retry has succeeded since the last pause began. The consumer resumes as soon as a
-//!    handler commits.
-//! 3. During a pause, the consumer still tries each new message once, but it retries failed
-//!    messages in *rounds* of about 10 messages. No failure during a pause uses up an attempt.
-//! 4. Each round dead-letters one suspect message that blocks other messages, even if it has
-//!    attempts left. A message blocks others if the prefetch is full, or if later messages have the
-//!    same ordering key.
-//! 5. Outside a pause, the consumer dead-letters at most 10 messages while no handler commits.
-//!    After that, it dead-letters one message every 10 seconds by default. That interval is the
-//!    `longest` delay of [`Consumer::with_backoff`].
+//! - The pause never causes a message to be dead-lettered sooner than its normal retries would.
+//! - While no handler commits, at most 10 of the messages that begin to fail are dead-lettered. A
+//!   restart resets that count, so do not restart a process because its consumer is paused.
+//! - [`Failure::reject`] takes effect even during a pause.
 //!
-//! Failures that occur before the handler is called also count towards a pause, because a wrong
-//! setting can cause them for every message. Such a failure occurs if a message has no valid id, if
-//! a function that you pass to [`Consumer::ordered_by`] or [`Consumer::with_column`] fails, or if
-//! the inbox rejects one of the message's values.
+//! **There is no such limit while some messages succeed.** If a dependency fails intermittently, or
+//! only some messages need it, each failing message can be dead-lettered after its last attempt.
 //!
-//! If a service that your handler needs is completely unavailable, the consumer dead-letters at
-//! most 10 messages. Each restart during that outage can add another 10, so do not restart a
-//! process because its consumer is paused. If the service fails intermittently, or degrades before
-//! it fails, the consumer can dead-letter one more message in each round.
-//!
-//! **A queue with little traffic is not protected from dead letters during an outage.** If fewer
-//! than 10 messages fail, the consumer does not pause, and dead-letters each message when its
-//! attempts are used up. To prevent that, return [`Failure::retry_after`] while the service that
-//! your handler needs is down. That failure uses up no attempts.
-//!
-//! The consumer cannot distinguish a long series of bad messages from an outage. No message is
-//! lost, but the consumer can stay paused if nearly all messages are bad, or if only bad messages
-//! are left. It can also stay paused if, after a restart, the broker redelivers enough bad messages
-//! to fill the prefetch.
-//!
-//! To dead-letter such messages, return [`Failure::reject`] from the handler or from the function
-//! that you pass to [`Consumer::with_column`], or turn the pause off. Neither function is called
-//! for a message without an id, so check the [`IdSource`] first.
+//! A long series of bad messages looks like an outage, so it can keep the consumer paused. No
+//! message is lost. To dead-letter them, return [`Failure::reject`] from the handler or from the
+//! function that you pass to [`Consumer::with_column`], or turn the pause off. Neither function is
+//! called for a message without an id, so check the [`IdSource`] first.
 //!
 //! # A message that crashes
 //!
@@ -156,10 +143,16 @@
 //! restore the original [`Delivery`], so the message is processed at most once within the inbox's
 //! retention period.
 //!
+//! The inbox does not record dead letters, so a dead-lettered message runs again if the broker
+//! redelivers it. On Kafka, and on NATS with [`Consumer::ordered_by`], that happens even after a
+//! clean restart if an earlier message was still waiting. The message then runs after later
+//! messages with its ordering key, and is either processed once or dead-lettered again.
+//!
 //! Any producer can forge these headers, so do not base authorisation on [`Delivery::topic`]. A
 //! forged id or position makes the consumer skip the real message as a duplicate.
 //!
 //! [8 attempts]: Consumer::with_attempts
+//! [10 different messages]: Consumer::with_pause_threshold
 //! [10 minutes]: Consumer::with_patience
 //! [`Failure::reject`]: super::Failure::reject
 //! [`Failure::retry_after`]: super::Failure::retry_after

@@ -21,12 +21,14 @@ use crate::consumer::{
 ///    messages have kept failing beyond the first round.
 /// 2. The consumer pauses when ten different messages have failed in a row, and any commit ends the
 ///    pause. Suspects count only if a retry has committed since the last pause began.
-/// 3. During a pause, new messages are still tried at once, but retries run in rounds of ten, and
-///    no failure uses up an attempt.
-/// 4. Each round dead-letters one suspect that blocks other messages, because the prefetch is full
-///    or because they have its ordering key.
+/// 3. During a pause, new messages are still tried at once, but retries run in rounds of ten.
+/// 4. During a pause, only a suspect that blocks other messages uses up attempts. It blocks them if
+///    the prefetch is full, or if they have its ordering key. Each round dead-letters at most one
+///    such suspect, and only after its last attempt.
 /// 5. Outside a pause, at most ten messages are dead-lettered without a commit, and then one for
 ///    each longest backoff.
+///
+/// So the pause can postpone a dead letter, but never causes one sooner than normal retries would.
 pub(super) struct Pause {
     /// `None` if the pause is turned off.
     threshold: Option<usize>,
@@ -87,6 +89,8 @@ pub(super) struct FailedMessage {
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Effect {
     None,
+    /// The failure uses up an attempt although the consumer is paused.
+    UseAttempt,
     DeadLetterToMakeRoom,
 }
 
@@ -121,8 +125,14 @@ impl Pause {
         self.is_paused() || self.ended_at.is_some_and(|ended_at| ended_at > start)
     }
 
-    /// Records a failure that the message or its handler may have caused.
-    pub(super) fn record_failure(&mut self, failed: FailedMessage, now: Instant) -> Effect {
+    /// Records a failure that the message or its handler may have caused. `is_hopeless` says
+    /// whether it would dead-letter the message if there were no pause.
+    pub(super) fn record_failure(
+        &mut self,
+        failed: FailedMessage,
+        is_hopeless: bool,
+        now: Instant,
+    ) -> Effect {
         let Some(threshold) = self.threshold else {
             return Effect::None;
         };
@@ -146,8 +156,10 @@ impl Pause {
             State::Paused(round) => {
                 if !is_suspect {
                     round.failures += 1;
-                } else if attempt.blocks_others {
+                } else if attempt.blocks_others && is_hopeless {
                     effect = Effect::DeadLetterToMakeRoom;
+                } else if attempt.blocks_others {
+                    effect = Effect::UseAttempt;
                 }
                 if round.failures >= threshold || effect == Effect::DeadLetterToMakeRoom {
                     let next = round.number.saturating_add(1);
@@ -244,6 +256,7 @@ mod tests {
         now: Instant,
         tried: HashSet<u64>,
         is_prefetch_full: bool,
+        has_attempts_left: bool,
     }
 
     impl Timeline {
@@ -253,6 +266,7 @@ mod tests {
                 now: Instant::now(),
                 tried: HashSet::new(),
                 is_prefetch_full: false,
+                has_attempts_left: false,
             }
         }
 
@@ -274,7 +288,9 @@ mod tests {
                     identity: Identity::Unknown(*number),
                     attempt: self.begin(*number),
                 };
-                self.pause.record_failure(failed, self.now) == Effect::DeadLetterToMakeRoom
+                let is_hopeless = !self.has_attempts_left;
+                let effect = self.pause.record_failure(failed, is_hopeless, self.now);
+                effect == Effect::DeadLetterToMakeRoom
             };
             numbers.filter(makes_room).collect()
         }
@@ -379,7 +395,7 @@ mod tests {
     }
 
     #[test]
-    fn a_round_dead_letters_one_suspect_and_only_if_the_prefetch_is_full() {
+    fn a_round_dead_letters_one_suspect_and_only_if_it_blocks_others_and_has_no_attempt_left() {
         let mut timeline = Timeline::new();
         timeline.fail(10..15);
         timeline.commit(100);
@@ -388,6 +404,10 @@ mod tests {
         assert_eq!(timeline.fail(5..15), [0; 0]);
 
         timeline.is_prefetch_full = true;
+        timeline.has_attempts_left = true;
+        assert_eq!(timeline.fail(10..15), [0; 0]);
+
+        timeline.has_attempts_left = false;
         assert_eq!(timeline.fail(7..15), [10]);
         timeline.wait_for_round();
         assert_eq!(timeline.fail(11..15), [11]);

@@ -40,11 +40,12 @@ impl RetryPolicy {
     /// Decides about a message whose history already includes this error, and counts the failure
     /// towards its attempts and towards the pause.
     ///
-    /// 1. A message that was rejected with `Failure::reject` is dead-lettered. So is one whose room
-    ///    the pause needs.
-    /// 2. No other message is dead-lettered if the consumer was paused during its attempt.
-    /// 3. A message is dead-lettered if it has no valid inbox row, has used up its attempts, or has
-    ///    been blocked for too long while others passed. The pause can postpone that.
+    /// 1. A message that was rejected with `Failure::reject` is dead-lettered.
+    /// 2. Any other message is dead-lettered only if it has no valid inbox row, has used up its
+    ///    attempts, or has been blocked for too long while others passed. The pause can postpone
+    ///    that.
+    /// 3. If the consumer was paused during the attempt, the failure neither uses up an attempt nor
+    ///    dead-letters the message, unless the pause needs the message's room.
     /// 4. A postponed message waits as long as the handler has requested.
     /// 5. In every other case the message is retried after the backoff.
     pub(super) fn decide(
@@ -60,16 +61,21 @@ impl RetryPolicy {
         }
         let started_at = failed.attempt.started_at;
         let may_be_at_fault = history.may_be_at_fault(error);
-        if may_be_at_fault && pause.record_failure(failed, now) == Effect::DeadLetterToMakeRoom {
-            return Decision::DeadLetter;
-        }
-
-        // This failure itself may have started the pause. An attempt that overlaps a pause may have
-        // failed for the same cause as all the others, even if the pause has ended since.
-        let is_excused = pause.was_paused_since(started_at);
         let is_hopeless = error.kind == ErrorKind::Rejected
             || (may_be_at_fault && history.used_attempts + 1 >= self.attempts)
             || (history.blocked_alone > self.patience && Blame::of(error.kind) == Blame::Unclear);
+        let effect = if may_be_at_fault {
+            pause.record_failure(failed, is_hopeless, now)
+        } else {
+            Effect::None
+        };
+        let is_excused = match effect {
+            Effect::DeadLetterToMakeRoom => return Decision::DeadLetter,
+            Effect::UseAttempt => false,
+            // This failure itself may have started the pause. An attempt that overlaps a pause may
+            // have failed for the same cause as all the others, even if the pause has ended since.
+            Effect::None => pause.was_paused_since(started_at),
+        };
         if is_hopeless && !is_excused && pause.permit_dead_letter(now) {
             return Decision::DeadLetter;
         }
@@ -95,6 +101,7 @@ pub(super) struct History {
     disconnects: u32,
     /// The sum of the times between two blocked attempts in which other messages were processed.
     blocked_alone: Duration,
+    first_failed_at: Option<Instant>,
     last_failure: Option<LastFailure>,
 }
 
@@ -116,6 +123,7 @@ impl History {
         now: Instant,
     ) {
         self.retries += 1;
+        self.first_failed_at.get_or_insert(now);
 
         // A lock wait keeps the count: the lost connection's session may still hold the lock.
         if error.is_connection_lost {
@@ -146,6 +154,11 @@ impl History {
     pub(super) fn may_be_at_fault(&self, error: &Error) -> bool {
         let crashes_its_session = error.is_connection_lost && self.disconnects > FREE_DISCONNECTS;
         Blame::of(error.kind) == Blame::Message || crashes_its_session
+    }
+
+    /// The time since the message's first failure.
+    pub(super) fn failing_for(&self, now: Instant) -> Duration {
+        self.first_failed_at.map_or(Duration::ZERO, |at| now - at)
     }
 
     /// Whether the last recorded failure had the same kind as this error.

@@ -1,5 +1,10 @@
 //! Runs the queue, the retry limits and the pause against backlogs and outages, under a simulated
 //! clock and with the default settings. Only the broker and the transactions are imitated.
+//!
+//! Every scenario checks two invariants:
+//!
+//! 1. No message is dead-lettered sooner than its normal retries would dead-letter it.
+//! 2. A consumer that settles none of its messages is paused, and so reports that.
 
 use std::time::Duration;
 
@@ -20,6 +25,12 @@ const SECOND: Duration = Duration::from_secs(1);
 /// The broker takes this long to replace a settled message, so retries often come first.
 const BROKER_DELAY: Duration = Duration::from_millis(20);
 
+/// The shortest time that 8 attempts take: half of 0.2, 0.4, 0.8, 1.6, 3.2, 6.4 and 10 seconds.
+const SHORTEST_RETRIES: Duration = Duration::from_millis(11_300);
+
+/// The longest time that 8 attempts take, if each follows the longest backoff, with a margin.
+const LONGEST_RETRIES: Duration = Duration::from_secs(90);
+
 #[derive(Debug, Clone, Copy)]
 struct Scenario {
     messages: usize,
@@ -33,6 +44,10 @@ struct Scenario {
     bad_share: fn(usize) -> f64,
     /// The probability that a good message fails, by the time since the start.
     failure_rate: fn(Duration) -> f64,
+    /// Whether the failure rate applies to the message with this index.
+    needs_dependency: fn(usize) -> bool,
+    /// The error with which a good message fails.
+    failure_kind: ErrorKind,
     duration: Duration,
 }
 
@@ -45,6 +60,8 @@ const BACKLOG: Scenario = Scenario {
     threshold: Some(10),
     bad_share: |_| 0.0,
     failure_rate: |_| 0.0,
+    needs_dependency: |_| true,
+    failure_kind: ErrorKind::Handler,
     duration: Duration::from_secs(2_400),
 };
 
@@ -57,6 +74,7 @@ struct Outcome {
     last_commit: Duration,
     /// The number of rounds in which a retry has run during a pause.
     rounds: usize,
+    dead_letters_in_pause: usize,
 }
 
 /// The receipt of the message with this index.
@@ -83,6 +101,10 @@ struct Simulation {
     scenario: Scenario,
     start: Instant,
     is_bad: Vec<bool>,
+    /// For each message, the times at which it has failed outside a batch.
+    failures: Vec<Vec<Instant>>,
+    /// When the consumer last settled a message, had none, or was paused.
+    explained_at: Instant,
     delivered: usize,
     next_fetch: Instant,
     queue: Queue<Index>,
@@ -104,6 +126,8 @@ impl Simulation {
             scenario,
             start: Instant::now(),
             is_bad,
+            failures: vec![Vec::new(); scenario.messages],
+            explained_at: Instant::now(),
             delivered: 0,
             next_fetch: Instant::now(),
             queue: Queue::new(scenario.batch_size),
@@ -160,7 +184,11 @@ impl Simulation {
             }
 
             let rate = (self.scenario.failure_rate)(self.start.elapsed());
-            let fails = |held: &Held<Index>| self.is_bad[held.receipt.0] || fastrand::f64() < rate;
+            let fails = |held: &Held<Index>| {
+                let Index(index) = held.receipt;
+                let needs_dependency = (self.scenario.needs_dependency)(index);
+                self.is_bad[index] || (needs_dependency && fastrand::f64() < rate)
+            };
             let culprit = batch.iter().position(fails);
             // A failure is faster than a commit, which makes failures in a row more likely.
             let duration_ms = fastrand::u64(if culprit.is_some() { 1..5 } else { 5..15 });
@@ -191,7 +219,12 @@ impl Simulation {
                 return self.settle(&transaction.batch);
             }
             ([held], Some(_)) => {
-                let error = Error::new(ErrorKind::Handler, "503");
+                let Index(index) = held.receipt;
+                let error = match self.is_bad[index] {
+                    true => Error::new(ErrorKind::Handler, "malformed"),
+                    false => Error::new(self.scenario.failure_kind, "503"),
+                };
+                self.failures[index].push(now);
                 held.max_batch = 1;
                 held.history.record_failure(&error, 0, &self.pause, now);
                 let failed = held.as_failed(attempt);
@@ -200,7 +233,7 @@ impl Simulation {
                     .policy
                     .decide(history, &error, failed, &mut self.pause, now);
                 let Decision::Retry { after, .. } = decision else {
-                    self.outcome.good_dead_letters += usize::from(!self.is_bad[held.receipt.0]);
+                    self.record_dead_letter(index);
                     return self.settle(&transaction.batch);
                 };
                 held.delay(now, after);
@@ -216,7 +249,32 @@ impl Simulation {
         self.queue.put_back(transaction.batch);
     }
 
+    /// Counts a dead letter, and checks the first invariant.
+    fn record_dead_letter(&mut self, index: usize) {
+        let failures = &self.failures[index];
+        let (attempts, time) = (failures.len(), failures[0].elapsed());
+        assert!(
+            attempts >= self.policy.attempts as usize && time >= SHORTEST_RETRIES,
+            "message {index} was dead-lettered after {attempts} attempts in {time:?}: {:?}",
+            self.scenario
+        );
+        self.outcome.good_dead_letters += usize::from(!self.is_bad[index]);
+        self.outcome.dead_letters_in_pause += usize::from(self.pause.is_paused());
+    }
+
+    /// Checks the second invariant. A handler that postpones its messages is exempt, because the
+    /// worker logs those instead.
+    fn assert_no_silent_stall(&mut self) {
+        let postpones = self.scenario.failure_kind == ErrorKind::Postponed;
+        if self.queue.is_empty() || self.pause.is_paused() || postpones {
+            self.explained_at = Instant::now();
+        }
+        let stalled_for = self.explained_at.elapsed();
+        assert!(stalled_for < LONGEST_RETRIES, "{:?}", self.scenario);
+    }
+
     fn settle(&mut self, batch: &[Held<Index>]) {
+        self.explained_at = Instant::now();
         if self.is_prefetch_full() {
             self.next_fetch = Instant::now() + BROKER_DELAY;
         }
@@ -239,6 +297,7 @@ async fn simulate(scenario: Scenario) -> Outcome {
     let end = simulation.start + scenario.duration;
     while let Some(next) = simulation.next_event().filter(|next| *next < end) {
         advance(next - Instant::now()).await;
+        simulation.assert_no_silent_stall();
         let has_ended = |running: &mut Transaction| running.ends_at <= Instant::now();
         let ended: Vec<_> = simulation.running.extract_if(.., has_ended).collect();
         for transaction in ended {
@@ -247,6 +306,8 @@ async fn simulate(scenario: Scenario) -> Outcome {
         simulation.deliver();
         simulation.start_transactions();
     }
+    advance(end - Instant::now()).await;
+    simulation.assert_no_silent_stall();
     simulation.outcome
 }
 
@@ -295,6 +356,39 @@ async fn ordered_keys_get_past_their_bad_messages_while_the_prefetch_has_room() 
         };
         assert_eq!(simulate(scenario).await.good_left, 0, "{scenario:?}");
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_pause_dead_letters_a_message_that_blocks_its_key_only_after_all_its_attempts() {
+    for (keys, interval) in [
+        (16, Duration::ZERO),
+        (40, Duration::ZERO),
+        (40, SECOND / 20),
+    ] {
+        let scenario = Scenario {
+            messages: 800,
+            interval,
+            keys: Some(keys),
+            bad_share: |_| 0.3,
+            // Good messages fail too, in two of every ten seconds.
+            failure_rate: |time| f64::from(time.as_secs() % 10 >= 8),
+            ..BACKLOG
+        };
+        let outcome = simulate(scenario).await;
+        assert!(outcome.dead_letters_in_pause > 0, "{scenario:?}");
+        assert_eq!(outcome.good_left, 0, "{scenario:?}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_consumer_whose_good_messages_all_wait_behind_bad_ones_stays_paused_and_keeps_them() {
+    let scenario = Scenario {
+        keys: Some(20),
+        bad_share: |index| f64::from(index < 20),
+        ..BACKLOG
+    };
+    let outcome = simulate(scenario).await;
+    assert_eq!((outcome.good_left, outcome.bad_left), (980, 20));
 }
 
 #[tokio::test(start_paused = true)]
@@ -386,6 +480,26 @@ async fn a_complete_outage_of_ten_minutes_causes_no_dead_letter() {
     let outage = |time: Duration| f64::from((10..600_000).contains(&time.as_millis()));
     for outcome in simulate_good_messages(outage).await {
         assert_eq!(outcome.good_dead_letters, 0, "{outcome:?}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_outage_that_spares_some_messages_causes_dead_letters_unless_the_handler_postpones() {
+    for failure_kind in [ErrorKind::Handler, ErrorKind::Postponed] {
+        let traffic = Scenario {
+            messages: 450,
+            interval: SECOND / 5,
+            failure_rate: |time| f64::from(time < 120 * SECOND),
+            needs_dependency: |index| index % 10 >= 3,
+            failure_kind,
+            ..BACKLOG
+        };
+        let outcome = simulate(traffic).await;
+        assert_eq!(outcome.good_left, 0);
+        match failure_kind {
+            ErrorKind::Postponed => assert_eq!(outcome.good_dead_letters, 0),
+            _ => assert!(outcome.good_dead_letters > 10, "{outcome:?}"),
+        }
     }
 }
 

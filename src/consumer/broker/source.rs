@@ -1,6 +1,6 @@
 //! The interface between the consumer and a broker.
 
-use super::{delivery::RawDelivery, delivery_limit::DeliveryLimit};
+use super::{delivery::RawDelivery, delivery_limit::DeliveryLimit, health::Health};
 use crate::consumer::BoxError;
 
 /// A connection to a broker, from which a [`Consumer`](super::Consumer) receives messages. To
@@ -99,6 +99,11 @@ pub trait Source: Send {
     /// Disconnects from the broker. Every message that was fetched but not acknowledged must be
     /// returned to the broker.
     fn close(self) -> impl Future<Output = ()> + Send;
+
+    /// Lets a source of this crate report problems during which it keeps receiving what it can. An
+    /// error from `next` would stop all deliveries. The consumer calls this before `connect`.
+    #[doc(hidden)]
+    fn set_health(&mut self, _health: Health) {}
 }
 
 /// A message from a [`Source`], with the handle that acknowledges it.

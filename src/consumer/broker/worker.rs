@@ -44,6 +44,8 @@ pub(super) struct Worker<'a> {
     /// The broker's name in spans.
     pub(super) system: &'static str,
     pub(super) pause: Mutex<Pause>,
+    /// When a stuck message was last logged, or else when the run began.
+    pub(super) stuck_logged_at: Mutex<Instant>,
 }
 
 /// How an attempt has ended.
@@ -362,6 +364,26 @@ impl Worker<'_> {
             tracing::warn!(%error, "processing a message failed; the message will be retried");
         } else {
             tracing::debug!(%error, "a message will be retried without using up an attempt");
+            self.log_if_stuck(held, error, now);
+        }
+    }
+
+    /// Warns about a message that has been failing for longer than the patience. Retries that use
+    /// up no attempts never end, and need not change the status. At most one message is logged in
+    /// each such period, because an outage affects all of them.
+    fn log_if_stuck<R>(&self, held: &Held<R>, error: &Error, now: Instant) {
+        let patience = self.settings.retry.patience;
+        let failing_for = held.history.failing_for(now);
+        let mut logged_at = lock(&self.stuck_logged_at);
+        if failing_for > patience && now - *logged_at > patience {
+            *logged_at = now;
+            tracing::warn!(
+                id = held.id.as_ref().map(MessageId::as_str),
+                seconds = failing_for.as_secs(),
+                %error,
+                "a message keeps failing without using up its attempts; it is retried until it \
+                 succeeds, and later messages with its ordering key wait behind it"
+            );
         }
     }
 

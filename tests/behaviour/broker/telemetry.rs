@@ -73,3 +73,27 @@ async fn duplicates_retries_and_dead_letters_are_counted() {
         assert!(text.contains(series), "{series}: {text}");
     }
 }
+
+#[tokio::test]
+async fn a_message_that_is_postponed_for_longer_than_the_patience_is_logged() {
+    let database = prepared().await;
+    let log = tempfile::NamedTempFile::new().unwrap();
+    let subscriber = tracing_subscriber::fmt().with_writer(log.reopen().unwrap());
+    // With only one subscriber, an event that another test meets first would stay disabled.
+    let _second = tracing::Dispatch::new(tracing_subscriber::registry());
+    let _default = tracing::subscriber::set_default(subscriber.finish());
+
+    let is_logged = async || {
+        let log = std::fs::read_to_string(&log).unwrap();
+        let line = log.lines().find(|line| line.contains("keeps failing"))?;
+        assert!(line.contains("order-7") && line.contains("503"), "{line}");
+        Some(())
+    };
+    let source = MemorySource::new([message("order-7", "sound")]);
+    let handler = async |_, _| Err(Failure::retry_after(Duration::from_millis(20), "503"));
+    consumer(&database.pool)
+        .with_patience(Duration::from_millis(100))
+        .run(source, eventually("the warning", is_logged), handler)
+        .await
+        .unwrap();
+}

@@ -18,7 +18,7 @@ enum Mode {
 struct Route {
     target: u16,
     swallowed: Option<&'static str>,
-    replaced: Option<(Vec<u8>, Vec<u8>)>,
+    replaced: Vec<(Vec<u8>, Vec<u8>)>,
 }
 
 /// Listens on a port of its own until it is dropped.
@@ -38,7 +38,7 @@ impl Proxy {
         let route = Arc::new(Mutex::new(Route {
             target,
             swallowed: None,
-            replaced: None,
+            replaced: Vec::new(),
         }));
         let shared = route.clone();
         let listening = tokio::spawn(async move {
@@ -72,7 +72,7 @@ impl Proxy {
 
     /// Replaces bytes in short answers by as many others, such as the server's own address.
     pub(crate) fn replace_in_answers(&self, old: Vec<u8>, new: Vec<u8>) {
-        self.route.lock().unwrap().replaced = Some((old, new));
+        self.route.lock().unwrap().replaced.push((old, new));
     }
 
     /// Closes every connection, and each new one until [`Proxy::restore`].
@@ -124,7 +124,7 @@ async fn forward(client: TcpStream, route: Arc<Mutex<Route>>, mut mode: watch::R
     let answers = async {
         let mut buffer = vec![0; 65_536];
         while let Ok(length @ 1..) = from_server.read(&mut buffer).await {
-            if let Some((old, new)) = &route.lock().unwrap().replaced {
+            for (old, new) in &route.lock().unwrap().replaced {
                 while let Some(at) = buffer[..length].windows(old.len()).position(|at| at == old) {
                     buffer[at..at + new.len()].copy_from_slice(new);
                 }

@@ -2,6 +2,8 @@
 
 use std::{collections::HashSet, sync::Mutex};
 
+use inboxd::consumer::MessageId;
+
 use super::*;
 
 /// Declares each case of this module as a test with the broker that `$start` returns. The cases
@@ -379,14 +381,18 @@ pub(super) async fn a_pause_makes_room_in_a_full_prefetch_by_dead_lettering_susp
     broker: impl Broker,
 ) {
     let database = prepared().await;
-    let tried = Mutex::new(HashSet::new());
+    let (tried, failures) = (Mutex::new(HashSet::new()), Mutex::new(Vec::new()));
     let handler = async |transaction, delivery: Delivery| {
-        let result = work(transaction, delivery.clone()).await;
         // A message that has failed twice is known to the consumer as one that fails.
         if delivery.attempt > 1 || delivery.header("is-late").is_some() {
-            tried.lock().unwrap().insert(delivery.id);
+            tried.lock().unwrap().insert(delivery.id.clone());
         }
-        result
+        // No message may use up its attempts before the pause has begun.
+        if delivery.attempt > 1 && tried.lock().unwrap().len() < 15 {
+            return Err(Failure::retry_after(Duration::from_millis(50), "not yet").into());
+        }
+        failures.lock().unwrap().push(delivery.id.clone());
+        work(transaction, delivery).await
     };
     let have_failed = async |count: usize| {
         let is_reached = async || (tried.lock().unwrap().len() == count).then_some(());
@@ -411,7 +417,7 @@ pub(super) async fn a_pause_makes_room_in_a_full_prefetch_by_dead_lettering_susp
     };
     consumer(&database.pool)
         .with_prefetch(15)
-        .with_attempts(u32::MAX)
+        .with_attempts(10)
         .run(broker.source().await, script, handler)
         .await
         .unwrap();
@@ -419,6 +425,8 @@ pub(super) async fn a_pause_makes_room_in_a_full_prefetch_by_dead_lettering_susp
     let mut dead = connected(broker.source_of(DEAD_LETTERS, QUEUE).await).await;
     for letter in receive_all(&mut dead, 3).await {
         assert_eq!(letter.header("is-late"), None);
+        let is_its_own = |id: &&MessageId| letter.header(ID_HEADER) == Some(id.as_str());
+        assert!(failures.lock().unwrap().iter().filter(is_its_own).count() >= 10);
     }
     dead.close().await;
 }

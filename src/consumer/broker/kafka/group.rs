@@ -4,13 +4,18 @@
 use std::{mem, sync::Mutex};
 
 use rdkafka::{
-    ClientConfig, ClientContext, TopicPartitionList,
+    ClientConfig, ClientContext, Statistics, TopicPartitionList,
+    client::DefaultClientContext,
+    config::RDKafkaLogLevel,
     consumer::{BaseConsumer, Consumer, ConsumerContext, Rebalance},
-    error::{KafkaError, RDKafkaErrorCode as Code},
+    error::{KafkaError, KafkaResult, RDKafkaErrorCode as Code},
 };
 
-use super::{commit_offsets, unacknowledged::Partitions};
-use crate::consumer::{broker::source::SourceError, lock};
+use super::{commit_offsets, outages::Outages, unacknowledged::Partitions};
+use crate::consumer::{
+    broker::{health::Health, source::SourceError},
+    lock,
+};
 
 /// Fragments of OpenSSL's errors that mean that the client or the broker refused a certificate.
 const BAD_CERTIFICATE: [&str; 4] = [
@@ -20,11 +25,16 @@ const BAD_CERTIFICATE: [&str; 4] = [
     "unknown ca",
 ];
 
+/// The facility of librdkafka's log. Its only warning says that an offset is outside the log, which
+/// librdkafka reports in no other way.
+const OFFSET_FACILITY: &str = "OFFSET";
+
 pub(super) type Client = BaseConsumer<Group>;
 
 /// The state that the polling thread shares with librdkafka's callbacks.
 pub(super) struct Group {
     pub(super) partitions: Partitions,
+    pub(super) outages: Outages,
     /// Whether a partition without a committed position is read from its end.
     starts_at_end: bool,
     /// The text of librdkafka's latest error, saved here because `poll` returns only an error code.
@@ -32,11 +42,12 @@ pub(super) struct Group {
 }
 
 impl Group {
-    pub(super) fn new(config: &ClientConfig) -> Self {
+    pub(super) fn new(config: &ClientConfig, health: Health) -> Self {
         // librdkafka accepts three names for the end of a partition.
         let reset = config.get("auto.offset.reset").unwrap_or_default();
         Self {
             partitions: Partitions::default(),
+            outages: Outages::new(health),
             starts_at_end: matches!(reset.to_lowercase().as_str(), "latest" | "largest" | "end"),
             latest_error_text: Mutex::default(),
         }
@@ -75,6 +86,22 @@ impl Group {
         }
     }
 
+    /// Warns that a partition's offset was reset. `details` names the partition and the offset.
+    fn warn_about_reset(&self, details: &str) {
+        let consequence = if self.starts_at_end {
+            "The consumer skips to the end of the log, so the records that the log still has are \
+             not processed. To process them, reset the group's offset, and set auto.offset.reset \
+             to earliest"
+        } else {
+            "The consumer continues with the oldest record in the log. If Kafka has deleted \
+             records that were not processed yet, raise the topic's retention"
+        };
+        tracing::warn!(
+            details,
+            "the consumer group's offset is outside the log of a Kafka partition. {consequence}"
+        );
+    }
+
     /// Stores the last offsets of the revoked partitions, and stops tracking them.
     fn revoke_partitions(&self, client: &Client, revoked: &TopicPartitionList) {
         // Resume revoked partitions, or they would still be paused when they are assigned again.
@@ -99,9 +126,29 @@ impl ClientContext for Group {
     fn error(&self, _: KafkaError, reason: &str) {
         *lock(&self.latest_error_text) = reason.to_owned();
     }
+
+    fn log(&self, level: RDKafkaLogLevel, facility: &str, message: &str) {
+        if matches!(level, RDKafkaLogLevel::Warning) && facility == OFFSET_FACILITY {
+            self.warn_about_reset(message);
+        } else {
+            DefaultClientContext.log(level, facility, message);
+        }
+    }
+
+    fn stats(&self, statistics: Statistics) {
+        self.outages.record_statistics(statistics);
+    }
 }
 
 impl ConsumerContext for Group {
+    /// Receives the result of each background commit, which can also fail for only some partitions.
+    fn commit_callback(&self, result: KafkaResult<()>, offsets: &TopicPartitionList) {
+        let check_partitions = |()| offsets.elements().iter().try_for_each(|each| each.error());
+        let error = result.and_then(check_partitions).err();
+        self.outages
+            .record_commit(error.and_then(|error| error.rdkafka_error_code()));
+    }
+
     /// Secures the offsets before librdkafka changes the assignment.
     fn pre_rebalance(&self, client: &Client, rebalance: &Rebalance<'_>) {
         match rebalance {

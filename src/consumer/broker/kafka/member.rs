@@ -8,6 +8,7 @@ use std::{
 };
 
 use rdkafka::{
+    Offset,
     consumer::Consumer,
     error::{KafkaError, KafkaResult},
     message::{Message, OwnedMessage},
@@ -137,6 +138,7 @@ impl Poller {
         // leaving, so that the consumer drops its records before another member receives them.
         self.store_offsets();
         self.client.context().partitions.revoke_all();
+        self.client.context().outages.clear();
         // Close the buffer now, so that the consumer need not wait until the group is left.
         drop(self.records);
         leave_group(&self.client);
@@ -160,7 +162,9 @@ impl Poller {
             }
 
             if stored_at.elapsed() >= STORE_INTERVAL {
+                self.pass_transaction_markers();
                 self.store_offsets();
+                self.check_for_outages();
                 stored_at = Instant::now();
             }
             self.flush_with_backpressure();
@@ -170,6 +174,30 @@ impl Poller {
 
     fn store_offsets(&self) {
         commit_offsets::store_offsets(&self.client, &self.client.context().partitions);
+    }
+
+    /// Lets the offsets move past transaction markers and aborted records, which librdkafka reads
+    /// but never delivers. Otherwise the group would always lag behind a transactional producer.
+    ///
+    /// Every record that was polled must have been tracked by now, or its offset would be passed.
+    fn pass_transaction_markers(&self) {
+        let Ok(positions) = self.client.position() else {
+            return;
+        };
+        for position in positions.elements() {
+            if let Offset::Offset(next) = position.offset() {
+                let partitions = &self.client.context().partitions;
+                partitions.advance(&Partition::of(&position), next);
+            }
+        }
+    }
+
+    fn check_for_outages(&self) {
+        if let Ok(assignment) = self.client.assignment() {
+            let assigned: Vec<_> = assignment.elements().iter().map(Partition::of).collect();
+            let outages = &self.client.context().outages;
+            outages.check(&assigned, !self.is_paused);
+        }
     }
 
     /// Waits briefly for a record, and copies it out of librdkafka's memory.
@@ -211,8 +239,8 @@ impl Poller {
         }
         if tracked.place.begins_segment() {
             let position = lock(&tracked.segment).position();
-            if let Err(error) = commit_offsets::commit_and_wait(&self.client, &partition, position)
-            {
+            let commit = || commit_offsets::commit_and_wait(&self.client, &partition, position);
+            if let Err(error) = self.client.context().outages.await_coordinator(commit) {
                 tracing::warn!(%error, "could not commit the starting offset of a Kafka partition");
             }
         }

@@ -5,6 +5,7 @@ mod buffer;
 mod commit_offsets;
 mod group;
 mod member;
+mod outages;
 mod record;
 mod unacknowledged;
 
@@ -31,6 +32,7 @@ use self::{
 };
 use super::{
     delivery::RawDelivery,
+    health::Health,
     source::{Demand, Receipt, Received, Source, SourceError},
 };
 use crate::consumer::{BoxError, lock};
@@ -47,9 +49,22 @@ const SYSLOG_ERROR: &str = "3";
 /// first one that was not finished. The inbox skips the later records that were already processed.
 /// This holds as long as no record has waited for longer than the inbox's retention period.
 ///
+/// A dead-lettered record is delivered again too, if an earlier record of its partition was not
+/// finished. It then [runs out of order](super#dead-letters).
+///
+/// # Offsets
 /// The source commits the group's offset in each Kafka partition before it processes the first
-/// record of that partition. The setting `auto.offset.reset = latest` therefore takes effect only
-/// once, and a restart skips no records.
+/// record of that partition. A restart therefore skips no records, even with
+/// `auto.offset.reset = latest`, as long as the committed offset is still in the log.
+///
+/// If that offset has left the log, for example because the topic's retention has deleted it, the
+/// source logs a warning, and `auto.offset.reset` decides what happens:
+///
+/// | Value | What the source does |
+/// | --- | --- |
+/// | `earliest` (the default) | It continues with the oldest record that the log still has. |
+/// | `latest` | It continues at the end, and **skips all records that the log still has**. |
+/// | `error` | It stops with an error instead, as it does for a group that has no offset yet. |
 ///
 /// # Examples
 /// For TLS and SCRAM, enable the feature `kafka-tls` of inboxd. For Kerberos or OIDC, add `rdkafka`
@@ -74,6 +89,7 @@ pub struct KafkaSource {
     clients: Option<Clients>,
     /// Once the topics were found, "unknown topic" is retried. A restarting broker can report it.
     has_found_topics: bool,
+    health: Health,
 }
 
 struct Clients {
@@ -89,7 +105,8 @@ impl KafkaSource {
     /// `settings` are pairs of a librdkafka setting's name and its value. `bootstrap.servers` and
     /// `group.id` are required. A new consumer group starts at the earliest record, unless you set
     /// `auto.offset.reset`. Do not take the settings from `ClientConfig::config_map`, because that
-    /// method hides the values of passwords.
+    /// method hides the values of passwords. The source overrides `enable.auto.commit`,
+    /// `enable.auto.offset.store` and `statistics.interval.ms`.
     ///
     /// This function does not connect to Kafka. An invalid setting or a missing topic is reported
     /// as an error by [`Consumer::run`](super::Consumer::run).
@@ -118,6 +135,7 @@ impl KafkaSource {
             dead_letter_topic: Arc::from(dead_letter_topic.into()),
             clients: None,
             has_found_topics: false,
+            health: Health::default(),
         }
     }
 
@@ -146,11 +164,22 @@ impl KafkaSource {
         self.check_settings()?;
         let producer = self.producer_config().create().map_err(describe_refusal)?;
         let client = self
-            .config
-            .create_with_context(Group::new(&self.config))
+            .member_config()
+            .create_with_context(Group::new(&self.config, self.health.clone()))
             .map_err(describe_refusal)?;
         let member = Member::join(client, &self.topics)?;
         Ok(Clients { member, producer })
+    }
+
+    /// Returns the consumer's settings, and those with which librdkafka reports its problems.
+    fn member_config(&self) -> ClientConfig {
+        let mut config = self.config.clone();
+        config.set("statistics.interval.ms", outages::STATISTICS_INTERVAL_MS);
+        // `Group::log` needs librdkafka's warnings, even if the application filters them out.
+        if (config.log_level as i32) < RDKafkaLogLevel::Warning as i32 {
+            config.set_log_level(RDKafkaLogLevel::Warning);
+        }
+        config
     }
 
     /// Returns the consumer's settings, adapted for the producer of dead letters.
@@ -227,6 +256,10 @@ impl Source for KafkaSource {
         if let Some(Clients { member, .. }) = self.clients {
             member.leave().await;
         }
+    }
+
+    fn set_health(&mut self, health: Health) {
+        self.health = health;
     }
 }
 

@@ -16,6 +16,7 @@ pub(super) fn to_delivery(message: &OwnedMessage) -> RawDelivery {
     let partition = message.partition();
     let offset = message.offset();
     let millis = message.timestamp().to_millis();
+    delivery.is_tombstone = message.payload().is_none();
     delivery.key = message.key().map(<[u8]>::to_vec);
     delivery.timestamp = millis.and_then(DateTime::from_timestamp_millis);
     delivery.position = Some(format!("kafka:{topic}:{partition}:{offset}"));

@@ -6,12 +6,23 @@ use std::{
     sync::{Arc, Mutex},
 };
 
+use rdkafka::topic_partition_list::TopicPartitionListElem;
+
 use crate::consumer::lock;
 
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub(super) struct Partition {
     pub(super) topic: String,
     pub(super) number: i32,
+}
+
+impl Partition {
+    pub(super) fn of(element: &TopicPartitionListElem<'_>) -> Self {
+        Self {
+            topic: element.topic().to_owned(),
+            number: element.partition(),
+        }
+    }
 }
 
 /// The offsets received from one Kafka partition since it was assigned or its log was truncated.
@@ -21,7 +32,7 @@ pub(super) struct Segment {
     start: i64,
     /// The offsets of the messages that were received but are not acknowledged yet.
     unacknowledged: BTreeSet<i64>,
-    /// The offset after the last message that was received.
+    /// The offset after the last message or transaction marker that was received.
     end: i64,
     /// The offset that was last passed to librdkafka to be committed.
     stored: Option<i64>,
@@ -124,6 +135,14 @@ impl Partitions {
         Tracked { segment, place }
     }
 
+    /// Notes that the partition has no further message before the offset `next`.
+    pub(super) fn advance(&self, partition: &Partition, next: i64) {
+        if let Some(segment) = lock(&self.0).get(partition) {
+            let mut segment = lock(segment);
+            segment.end = segment.end.max(next);
+        }
+    }
+
     /// Returns each partition whose position has changed since the last call, with that position.
     /// The positions are marked as stored, so the caller must pass them to librdkafka.
     pub(super) fn take_changed_positions(&self) -> Vec<(Partition, i64)> {
@@ -183,6 +202,18 @@ mod tests {
             lock(&segment).acknowledge(acked);
             assert_eq!(changes(&partitions), committed, "after {acked}");
         }
+    }
+
+    #[test]
+    fn a_transaction_marker_is_passed_only_once_the_records_before_it_are_settled() {
+        let partitions = Partitions::default();
+        let segment = partitions.receive(&orders(), 4).segment;
+        partitions.advance(&orders(), 6);
+        assert_eq!(changes(&partitions), [4]);
+
+        lock(&segment).acknowledge(4);
+        assert_eq!(changes(&partitions), [6]);
+        assert_eq!(partitions.receive(&orders(), 6).place, Place::Later);
     }
 
     #[test]

@@ -1,6 +1,5 @@
-//! A group that starts at the end of the log does so once. No restart skips a record.
+//! A group that starts at the end of the log does so once, unless its offset leaves the log.
 
-use rdkafka::{Offset, consumer::CommitMode};
 use sqlx::Executor;
 
 use super::*;
@@ -56,17 +55,7 @@ async fn records_that_wait_or_arrive_during_the_first_restart_of_a_group_are_pro
 #[tokio::test(flavor = "multi_thread")]
 async fn a_position_outside_the_log_is_corrected_before_a_record_is_handed_over() {
     let broker = start_at_latest().await;
-    let config = broker.config.clone();
-    let commit_too_far = move || {
-        let mut partitions = TopicPartitionList::new();
-        partitions.add_partition_range(QUEUE, 0, PARTITIONS - 1);
-        partitions
-            .set_all_offsets(Offset::Offset(1_000_000))
-            .unwrap();
-        let consumer: BaseConsumer = config.create().unwrap();
-        consumer.commit(&partitions, CommitMode::Sync).unwrap();
-    };
-    tokio::task::spawn_blocking(commit_too_far).await.unwrap();
+    broker.set_positions(1_000_000).await;
 
     // Records are skipped until the source has found the end of the log.
     let mut source = connected(broker.source().await).await;
@@ -83,4 +72,25 @@ async fn a_position_outside_the_log_is_corrected_before_a_record_is_handed_over(
     let partition: usize = parts[2].parse().unwrap();
     assert_eq!(broker.positions().await[partition], parts[3].parse().ok());
     source.close().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_position_that_has_left_the_log_causes_a_warning_that_says_what_is_skipped() {
+    let cases = [
+        ("latest", 1, "skips to the end"),
+        ("earliest", 2, "continues with the oldest record"),
+    ];
+    for (reset, offset, consequence) in cases {
+        let mut broker = start_mock().await;
+        broker.config.set("auto.offset.reset", reset);
+        // The mock keeps 5 MiB of each partition.
+        for id in 0..10 {
+            broker.send(0, &id.to_string(), Some(&[0; 900_000])).await;
+        }
+        broker.set_positions(offset).await;
+
+        let source = connected(broker.source().await).await;
+        warned(&[consequence, "orders [0]", &format!("at offset {offset} ")]).await;
+        source.close().await;
+    }
 }
