@@ -5,31 +5,44 @@
 -- an inner join, so that such a bucket stays missing in every copy.
 set local enable_hashagg = off;  -- one sort needs less temporary space, and orders the buckets
 
+-- With the default of 4 MB, a large sort would write and read its temporary files several times.
+select set_config('work_mem', greatest(
+  pg_size_bytes(current_setting('work_mem')),
+  least(pg_size_bytes(current_setting('maintenance_work_mem')), pg_size_bytes('64MB'))
+) / 1024 || 'kB', true);
+
 insert into {filter} (bucket, fingerprints)
 select bucket, together
 from (
-  select bucket, string_agg(fingerprint, '') as added
+  select bucket, {added}
   from (
-    select hash & {last_bucket}, substring(int8send(hash) for 4)
-    from (select {hash} as hash from {inbox} as stored where {is_added}) as messages
+    select (hash & {last_bucket})::integer, inbox_day, substring(int8send(hash) for 4)
+    from (select {hash} as hash, inbox_day from {inbox} as stored where {is_added}) as messages
     union all
-    select generate_series(0, {last_bucket}::bigint), ''
-  ) as fingerprints (bucket, fingerprint)
+    select generate_series(0, {last_bucket}), null, null
+  ) as fingerprints (bucket, inbox_day, fingerprint)
   group by bucket
 ) as new
 -- With `offset 0`, the previous filter is read bucket by bucket, and is neither hashed nor sorted.
 -- If the new filter has more buckets, each begins with all of the bucket that it was split from.
 cross join lateral (
-  select {kept} || added || {new_ends} as together
+  select {together} as together
   from (
-    select fingerprints, array[{ends}] as ends
-    from {base} as base where base.bucket = new.bucket & {last_bucket_of_base} offset 0
-  ) as known
+    select {segments}
+    from (
+      select {kept}
+      from (
+        select fingerprints, array[{ends}] as ends
+        from {base} as base where base.bucket = new.bucket & {last_bucket_of_base} offset 0
+      ) as known
+    ) as kept
+    offset 0
+  ) as segments
   offset 0
 ) as copied
 where case
   when octet_length(together) >= 7600 then false  -- a row must fit into a page
-  when bucket = 0 or bucket % 1024 > 0 then true
+  when not {is_throttled} or bucket = 0 or bucket % 1024 > 0 then true
   -- Throttle the build to about 25 MB/s, because a burst of WAL delays every other commit. This
   -- bucket stands for the last 1,024, each of which has about 60 bytes of overhead.
   else pg_sleep((octet_length(together) + 60) * 1024 / 25e6) is not null

@@ -35,6 +35,14 @@ const SEGMENTS_PER_RETENTION: i64 = 8;
 /// gigabytes of empty buckets.
 const MAX_EXTRAPOLATED_DAYS: i64 = 366;
 
+/// A step adds no further segment beyond this many messages, or this much of partitions. At
+/// 125 MB/s, it then reads for two minutes at most, and writes 3.5 GB of temporary files.
+const MAX_STEP_MESSAGES: i64 = 128_000_000;
+const MAX_STEP_BYTES: u64 = 16_000_000_000;
+
+/// A step's sort spills 26 bytes for each message. The rest is a margin for a wrong estimate.
+const TEMP_BYTES_PER_MESSAGE: i64 = 64;
+
 /// The description of a filter table. It is part of the guard's state.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Deserialize, Serialize)]
 pub(crate) struct Filter {
@@ -170,6 +178,14 @@ impl Segment {
     }
 }
 
+/// A segment that the filter still lacks.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct PendingSegment {
+    pub(crate) segment: Segment,
+    /// The size of its partitions.
+    pub(crate) bytes: u64,
+}
+
 /// The facts about an inbox from which its next filter follows.
 pub(crate) struct FilterPlanner {
     /// The ranges of all partitions that still exist, attached or detached, in order.
@@ -180,6 +196,8 @@ pub(crate) struct FilterPlanner {
     lifetime_days: i64,
     /// The most days that a segment of several partitions spans.
     segment_days: i64,
+    /// The server's `temp_file_limit`, if it has one.
+    temp_file_limit_bytes: Option<i64>,
 }
 
 /// The next filter: a copy of the current one without the segments whose partitions are gone, plus
@@ -188,10 +206,14 @@ pub(crate) struct FilterPlanner {
 pub(crate) struct NextFilter {
     /// The positions of the current filter's segments that are copied.
     pub(crate) kept: Vec<usize>,
-    /// The segments of the new filter. The added messages extend or form the last one.
+    /// The segments of the new filter. The kept ones come first, and the last may be extended.
     pub(crate) segments: Vec<Segment>,
     pub(crate) until: Day,
     pub(crate) buckets: i64,
+    /// Whether the build pauses, so that its WAL does not delay other commits. It does not while
+    /// several segments are pending: the inserts' searches then load the disk more than the build
+    /// does, and every pause prolongs them.
+    pub(crate) is_throttled: bool,
     /// Whether it has so many more buckets than it needs that a rebuild is worth its cost.
     pub(crate) is_oversized: bool,
 }
@@ -202,6 +224,7 @@ impl FilterPlanner {
         has_default_partition: bool,
         closed_before: Day,
         policy: &Policy,
+        temp_file_limit_bytes: Option<i64>,
     ) -> Self {
         partitions.sort();
         partitions.dedup();
@@ -221,11 +244,12 @@ impl FilterPlanner {
             closed_before,
             lifetime_days: retention_days + days(policy.removal_delay),
             segment_days: segment_days.max(1),
+            temp_file_limit_bytes,
         }
     }
 
-    /// Divides the closed days that `base` does not cover into segments, oldest first. Each is one
-    /// step of a build. There is at least one, and their messages are not counted yet.
+    /// Divides the closed days that `base` does not cover into segments, oldest first. There is
+    /// at least one, and their messages are not counted yet.
     pub(crate) fn pending_segments(&self, base: Option<&Filter>) -> Vec<Segment> {
         let uncovered = Segment {
             from: base.map_or(Bound::Min, |base| Bound::At(base.until.start())),
@@ -233,9 +257,12 @@ impl FilterPlanner {
             messages: 0,
         };
 
-        let mut segments = Vec::new();
+        let mut segments: Vec<Segment> = Vec::new();
         for range in &self.partitions {
-            if range.overlaps(uncovered.range()) {
+            // The range of a detached table can lie within that of another partition.
+            let last = segments.last();
+            let is_included = last.is_some_and(|last| range.ends_by(last.until.start()));
+            if range.overlaps(uncovered.range()) && !is_included {
                 let end = range.to.instant().map(Day::containing);
                 let partition = Segment {
                     from: range.from,
@@ -254,27 +281,29 @@ impl FilterPlanner {
         segments
     }
 
-    /// Plans the filter that adds one pending segment to `base`. `later` has the remaining ones.
+    /// Plans the filter that adds the first of the pending segments to `base`.
     ///
     /// 1. A segment is kept for as long as one of its partitions exists.
-    /// 2. The added partitions join the last segment if it has room for them.
-    /// 3. A filter gets the buckets that it will need after a full retention. It keeps that number
+    /// 2. As many segments are added as fit into one step, and at least one.
+    /// 3. The added partitions join the last segment if it has room for them.
+    /// 4. A filter gets the buckets that it will need after a full retention. It keeps that number
     ///    until they would be fuller than [`FULL_BUCKET_SIZE`]. Only a rebuild lowers it.
-    pub(crate) fn next(
-        &self,
-        base: Option<&Filter>,
-        added: Segment,
-        later: &[Segment],
-    ) -> NextFilter {
+    pub(crate) fn next(&self, base: Option<&Filter>, pending: &[PendingSegment]) -> NextFilter {
         let (kept, mut segments): (Vec<usize>, Vec<Segment>) = base
             .map_or_else(Vec::new, Filter::segments)
             .into_iter()
             .enumerate()
             .filter(|(_, segment)| self.has_partition_of(*segment))
             .unzip();
-        self.append(&mut segments, added);
 
-        let messages = self.expected_messages(&[&segments, later].concat());
+        let (added, later) = pending.split_at(self.segments_in_next_step(pending));
+        for added in added {
+            self.append(&mut segments, added.segment);
+        }
+        let later = later.iter().map(|later| later.segment);
+        let complete: Vec<Segment> = segments.iter().copied().chain(later).collect();
+
+        let messages = self.expected_messages(&complete);
         let needed = buckets_for(messages, FULL_BUCKET_SIZE);
         let buckets = match base {
             Some(base) if base.buckets >= needed => base.buckets,
@@ -282,11 +311,36 @@ impl FilterPlanner {
         };
         NextFilter {
             kept,
+            until: segments
+                .last()
+                .map_or(self.closed_before, |last| last.until),
             segments,
-            until: added.until,
             buckets,
+            is_throttled: pending.len() == 1,
             is_oversized: buckets >= needed * OVERSIZE_FACTOR,
         }
+    }
+
+    /// Whether a step that adds this many messages is sure to stay below `temp_file_limit`.
+    pub(crate) fn has_temp_space_for(&self, messages: i64) -> bool {
+        self.temp_file_limit_bytes
+            .is_none_or(|limit| messages * TEMP_BYTES_PER_MESSAGE <= limit)
+    }
+
+    /// Each step copies the filter, so a step takes all the segments that its limits allow.
+    fn segments_in_next_step(&self, pending: &[PendingSegment]) -> usize {
+        let (mut messages, mut bytes) = (0, 0);
+        for (position, next) in pending.iter().enumerate() {
+            messages += next.segment.messages;
+            bytes += next.bytes;
+            let fits = messages <= MAX_STEP_MESSAGES
+                && bytes <= MAX_STEP_BYTES
+                && self.has_temp_space_for(messages);
+            if !fits {
+                return position.max(1);
+            }
+        }
+        pending.len()
     }
 
     fn append(&self, segments: &mut Vec<Segment>, next: Segment) {
@@ -350,7 +404,7 @@ mod tests {
             ..Policy::default()
         };
         let ranges = days.iter().copied().map(Range::from).collect();
-        FilterPlanner::new(ranges, false, days.last().unwrap().plus(1), &policy)
+        FilterPlanner::new(ranges, false, days.last().unwrap().plus(1), &policy, None)
     }
 
     fn segment(from: u32, until: u32, messages: i64) -> Segment {
@@ -359,6 +413,11 @@ mod tests {
             until: day(until),
             messages,
         }
+    }
+
+    fn pending(segments: &[Segment]) -> Vec<PendingSegment> {
+        let without_size = |&segment| PendingSegment { segment, bytes: 0 };
+        segments.iter().map(without_size).collect()
     }
 
     fn filter(buckets: i64, segments: &[Segment]) -> Filter {
@@ -371,12 +430,57 @@ mod tests {
     }
 
     #[test]
-    fn a_rebuild_has_one_step_for_each_eighth_of_the_retention() {
+    fn a_segment_spans_an_eighth_of_the_retention() {
         assert_eq!(planner(7, 1..=7).pending_segments(None).len(), 7);
         assert_eq!(
             planner(24, 1..=7).pending_segments(None),
             [segment(1, 4, 0), segment(4, 7, 0), segment(7, 8, 0)]
         );
+    }
+
+    #[test]
+    fn a_detached_table_within_another_partition_does_not_shorten_its_segment() {
+        let mut planner = planner(7, [2, 5]);
+        planner.partitions.insert(0, Range::new(at(1, 0), at(5, 0)));
+        let expected = [segment(1, 5, 0), segment(5, 6, 0)];
+        assert_eq!(planner.pending_segments(None), expected);
+    }
+
+    #[test]
+    fn a_step_adds_as_many_segments_as_its_limits_allow_and_at_least_one() {
+        const GB: u64 = 1_000_000_000;
+        for (messages, bytes, temp_file_limit, expected) in [
+            (0, 0, Some(0), 7),
+            (6 * MILLION, GB, None, 7),
+            (60 * MILLION, GB, None, 2),
+            (500 * MILLION, GB, None, 1),
+            (MILLION, 5 * GB, None, 3),
+            (MILLION, 50 * GB, None, 1),
+            (MILLION, GB, Some(300 * MILLION), 4),
+            (MILLION, GB, Some(0), 1),
+        ] {
+            let mut planner = planner(7, 1..=7);
+            planner.temp_file_limit_bytes = temp_file_limit;
+            let pending = Vec::from_iter((1..=7).map(|from| PendingSegment {
+                segment: segment(from, from + 1, messages),
+                bytes,
+            }));
+            let next = planner.next(None, &pending);
+            assert_eq!(next.until, day(1 + expected), "{messages} in {bytes} bytes");
+            assert_eq!(next.segments.len(), expected as usize);
+        }
+    }
+
+    #[test]
+    fn a_build_is_throttled_only_if_it_lacks_a_single_segment() {
+        let planner = planner(7, 1..=3);
+        let days = [1, 2, 3].map(|from| segment(from, from + 1, MILLION));
+        let is_throttled = |covered| {
+            let base = filter(65_536, &days[..covered]);
+            let next = planner.next(Some(&base), &pending(&days[covered..]));
+            next.is_throttled
+        };
+        assert_eq!([is_throttled(1), is_throttled(2)], [false, true]);
     }
 
     #[test]
@@ -389,11 +493,11 @@ mod tests {
             (vec![7], vec![]),
         ] {
             let mut planner = planner(16, days);
-            let pending = planner.pending_segments(Some(&base));
-            assert_eq!(planner.next(Some(&base), pending[0], &[]).kept, kept);
+            let pending = pending(&planner.pending_segments(Some(&base)));
+            assert_eq!(planner.next(Some(&base), &pending).kept, kept);
 
             planner.has_default_partition = true;
-            assert_eq!(planner.next(Some(&base), pending[0], &[]).kept, [0, 1, 2]);
+            assert_eq!(planner.next(Some(&base), &pending).kept, [0, 1, 2]);
         }
     }
 
@@ -405,7 +509,7 @@ mod tests {
             ..Filter::default()
         };
         for (days, kept) in [(vec![1, 7], vec![0]), (vec![7], vec![])] {
-            let next = planner(7, days).next(Some(&base), segment(7, 8, 0), &[]);
+            let next = planner(7, days).next(Some(&base), &pending(&[segment(7, 8, 0)]));
             assert_eq!(next.kept, kept);
         }
     }
@@ -414,7 +518,7 @@ mod tests {
     fn the_buckets_are_chosen_for_a_full_retention_and_change_only_by_a_wide_margin() {
         let planner = planner(7, 1..=2);
         let buckets = |base: Option<Filter>, added| {
-            let next = planner.next(base.as_ref(), added, &[]);
+            let next = planner.next(base.as_ref(), &pending(&[added]));
             (!next.is_oversized).then_some(next.buckets)
         };
         let after_one_day = |buckets| Some(filter(buckets, &[segment(1, 2, MILLION)]));

@@ -28,7 +28,7 @@ pub(crate) use self::{
         Citus, Column, DAY_COLUMN, Descendant, Function, Index, OwnObjects, Owner, Parent,
         Publication, Relation, ReplicaIdentity, RoleFacts, SessionSetting, TableObject, Trigger,
     },
-    filter::{Filter, FilterPlanner, FilterProgress, NextFilter, Segment},
+    filter::{Filter, FilterPlanner, FilterProgress, NextFilter, PendingSegment, Segment},
     guard_state::{BYPASSED, GuardState, OpenDays},
     inbox::Inbox,
     key::Key,

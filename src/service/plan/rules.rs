@@ -23,8 +23,8 @@ use crate::service::inbox::{GuardState, Inbox, Stage};
 ///    counts from when it was closed to inserts, or from the end of its range if that is later.
 ///    Where the configuration keeps more than the stored policy, the configuration applies.
 /// 8. A minute after midnight, past days are closed to inserts and their keys added to the filter.
-///    One step adds one segment, and is due until the filter covers all closed days. The filter
-///    that it replaces is removed. `run/standbys.rs` can postpone all removals.
+///    A step adds a limited number of keys, and is due until the filter covers all closed days. The
+///    filter that it replaces is removed. `run/standbys.rs` can postpone all removals.
 /// 9. Yesterday and tomorrow are frozen, if the server would vacuum them against wraparound.
 ///    Today is analysed once it has outgrown statistics that say it is almost empty.
 /// 10. While an undo has pinned the inbox to one day, rules 4 and 6 to 9 do not apply.

@@ -118,6 +118,13 @@ async fn scanned_since(
     after.into_keys().collect()
 }
 
+/// Sets a `temp_file_limit` that leaves a step of a rebuild room for only this many messages.
+async fn limit_steps_to(scenario: &Scenario, messages: u32) {
+    let kilobytes = (messages * 64).div_ceil(1_024);
+    let limit = format!("alter role app set temp_file_limit = {kilobytes}");
+    scenario.admin.execute(&limit).await;
+}
+
 #[track_caller]
 fn assert_no_reset(run: &Output) {
     let steps = run.steps();
@@ -308,8 +315,10 @@ async fn the_filter_shrinks_after_a_large_adopted_table_has_expired() {
 struct Gates(PgConnection);
 
 impl Gates {
-    /// Gate number N stops the build that finds a filter with N segments.
+    /// Gate number N stops the build that finds a filter with N segments. Each step adds one
+    /// segment, provided that the days have 20 messages each.
     async fn close(scenario: &Scenario) -> Self {
+        limit_steps_to(scenario, 30).await;
         let stop = format!(
             "create function stop() returns event_trigger language plpgsql set lock_timeout = 0
              as $stop$ begin
@@ -386,10 +395,38 @@ async fn a_rebuild_detects_duplicates_at_each_step_and_continues_where_it_was_ki
 }
 
 #[tokio::test]
+async fn a_rebuild_in_one_step_or_a_few_has_the_same_segments_as_the_nightly_builds() {
+    let scenario = Scenario::inbox().await;
+    live(&scenario, 5, 20).await;
+    // The order of the fingerprints within a segment is arbitrary, so compare the ends.
+    let layout = async || {
+        let query = format!(
+            "select string_agg(length(fingerprints) || ':'
+               || substring(fingerprints from length(fingerprints) - 7)::text, ' ' order by bucket)
+             from {}",
+            filter_table(&scenario).await
+        );
+        let ends: String = scenario.admin.value(&query).await;
+        (filter(&scenario).await["segments"].take(), ends)
+    };
+    let nightly = layout().await;
+
+    for (messages_per_step, expected_steps) in [(1_000_000, 1), (45, 3)] {
+        limit_steps_to(&scenario, messages_per_step).await;
+        let progress = scenario.ok(&["repair"]).await.stderr;
+        let steps = progress.matches("of 5 closed partitions").count();
+        assert_eq!(steps, expected_steps, "{progress}");
+        assert_filter_is_complete(&scenario).await;
+        assert_eq!(layout().await, nightly);
+    }
+}
+
+#[tokio::test]
 async fn a_repair_finishes_all_steps_during_a_pause_and_prints_its_progress() {
     let scenario = Scenario::inbox().await;
     live(&scenario, 8, 20).await;
     scenario.ok(&["pause", "--for=1h"]).await;
+    limit_steps_to(&scenario, 30).await;
     let progress = scenario.ok(&["repair"]).await.stderr;
     let steps = progress.matches("of 8 closed partitions").count();
     assert!(steps > 6, "{progress}");

@@ -54,7 +54,8 @@ async fn a_repair_that_would_exceed_the_limit_on_temporary_files_keeps_the_intac
     scenario.live_days(1).await;
     let limit = |size| {
         format!(
-            "alter role app set work_mem = '1MB'; alter role app set temp_file_limit = '{size}'"
+            "alter role app set work_mem = '1MB'; alter role app set maintenance_work_mem = '1MB';
+             alter role app set temp_file_limit = '{size}'"
         )
     };
     let state = "select obj_description('inbox_guard'::regproc)";
@@ -68,7 +69,7 @@ async fn a_repair_that_would_exceed_the_limit_on_temporary_files_keeps_the_intac
     assert_eq!(scenario.problems().await, [""; 0]);
 
     // This limit is low enough for a trial, which succeeds.
-    scenario.admin.execute(&limit("8MB")).await;
+    scenario.admin.execute(&limit("2MB")).await;
     let repair = scenario.ok(&["repair", "--json"]).await;
     assert_eq!(repair.steps(), ["filter inbox", "remove_filter inbox"]);
     assert_eq!(scenario.deliver(1).await, Ok(0));

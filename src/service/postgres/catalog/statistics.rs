@@ -93,13 +93,21 @@ pub(crate) async fn total_bytes(
     session: &mut Session,
     tables: impl IntoIterator<Item = u32>,
 ) -> Result<u64> {
+    Ok(bytes_by_table(session, tables).await?.values().sum())
+}
+
+/// Like [`total_bytes`], but returns the size of each table.
+pub(crate) async fn bytes_by_table(
+    session: &mut Session,
+    tables: impl IntoIterator<Item = u32>,
+) -> Result<HashMap<u32, u64>> {
     let mut request = Request::default();
     for table in tables {
         request.add_with_size(table);
     }
     let rows = request.send(session).await?;
-    let bytes: i64 = rows.iter().filter_map(|row| row.bytes).sum();
-    Ok(bytes.unsigned_abs())
+    let size = |row: &Statistics| Some((row.oid, row.bytes?.unsigned_abs()));
+    Ok(rows.iter().filter_map(size).collect())
 }
 
 /// The inputs of `sql/catalog/statistics.sql`.

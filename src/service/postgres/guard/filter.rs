@@ -2,18 +2,18 @@
 //!
 //! A filter is never updated. There is one operation: the next filter is a copy of the current one
 //! without the segments whose partitions are gone, plus the next closed partitions. A rebuild
-//! begins without a filter, and repeats that operation.
+//! begins without a filter, and repeats that operation if the partitions are too large for one step.
 
-use std::cmp::Reverse;
+use std::{cmp::Reverse, collections::BTreeSet, time::Duration};
 
 use serde::de::DeserializeOwned;
 
 use super::{Guard, segment_sql};
 use crate::service::{
-    error::{Error, Result},
+    error::Result,
     inbox::{
         Day, Filter, FilterPlanner, GuardState, Inbox, MARKER, NextFilter, ObjectNames, Parent,
-        QualifiedName, Relation, Segment,
+        PendingSegment, QualifiedName, Relation, Segment,
     },
     inspect::FILTER_COLUMNS,
     postgres::{
@@ -26,33 +26,31 @@ use crate::service::{
     },
 };
 
-/// The messages of a segment are estimated from about this much of its partitions. That is some
+/// The pending messages are estimated from about this much of their partitions. That is some
 /// thousand pages, and so is right to within a few percent.
 const SAMPLE_BYTES: u64 = 64_000_000;
 
-/// A build spills at most a key and a hash of each row, so its temporary files stay well below this
-/// multiple of the size of the days.
-const MAX_SPILL_FACTOR: i64 = 4;
-
-/// Builds and installs the next filter, which adds at most one segment. No open transaction may
-/// still insert into a closed day.
+/// Builds and installs the next filter, which may not cover all closed days yet. No open
+/// transaction may still insert into a closed day.
 pub(crate) async fn build_next(session: &mut Session, inbox: &Inbox) -> Result<()> {
     // Load the guard now, because somebody may have attached a partition since the run looked.
     let mut guard = Guard::load(session, inbox.name()).await?;
-    let (base, next) = plan_next(session, inbox, &guard).await?;
+    let scanner = Scanner::of(session, &guard.parent).await?;
+    let (base, next) = plan_next(session, &scanner, inbox, &guard).await?;
     let latest_day = match &base {
         Some(base) => base.latest_day,
         None => {
             // The guard trusts its sequence as soon as it has any filter, so correct that first.
-            execute_scan(session, &guard.parent, vec![guard.raise_latest_day_sql()]).await?;
-            latest_future_day(session, &guard).await?
+            let raise = guard.raise_latest_day_sql();
+            scanner.execute(session, vec![raise]).await?;
+            latest_future_day(session, &scanner, &guard).await?
         }
     };
 
     let number = next_free_number(&guard);
     let table = guard.names.filter(number);
-    let added = days_sql(base.as_ref().map(|base| base.until), next.until);
-    let mut statements = create_and_fill_sql(&guard, number, base.as_ref(), &next, added);
+    let from = base.as_ref().map(|base| base.until);
+    let mut statements = create_and_fill_sql(&guard, number, base.as_ref(), &next, from);
     statements.push(triggers::create_on_filter_sql(&guard.names, &table));
     statements.extend(attach_sql(&guard, number));
 
@@ -66,10 +64,10 @@ pub(crate) async fn build_next(session: &mut Session, inbox: &Inbox) -> Result<(
         missing_buckets: base.map_or(0, |base| base.missing_buckets),
     });
     statements.extend(guard.save_sql());
-    execute_scan(session, &guard.parent, statements).await?;
+    scanner.execute(session, statements).await?;
 
     // The filter is in use already, so a failure here must not make the step fail.
-    if let Err(error) = count_missing_buckets(session, &mut guard, &table).await {
+    if let Err(error) = count_missing_buckets(session, &scanner, &mut guard, &table).await {
         tracing::debug!(%error, %table, "could not read the new duplicate filter");
     }
     Ok(())
@@ -79,34 +77,24 @@ pub(crate) async fn build_next(session: &mut Session, inbox: &Inbox) -> Result<(
 /// the start of a rebuild.
 async fn plan_next(
     session: &mut Session,
+    scanner: &Scanner,
     inbox: &Inbox,
     guard: &Guard,
 ) -> Result<(Option<Filter>, NextFilter)> {
     let planner = read_planner(session, inbox, guard).await?;
     if let Some(base) = filter_to_copy(guard) {
-        let pending = count_pending(session, guard, &planner, Some(base)).await?;
-        let copy = plan_first_of(&pending, &planner, Some(base))?;
+        let segments = planner.pending_segments(Some(base));
+        let pending = measure(session, scanner, guard, Some(base.until), segments).await?;
+        let copy = planner.next(Some(base), &pending);
         // A filter that is too large is better than a rebuild that cannot finish.
         if !copy.is_oversized || try_rebuild(session, inbox).await.is_err() {
             return Ok((Some(base.clone()), copy));
         }
     }
 
-    let pending = count_pending(session, guard, &planner, None).await?;
-    Ok((None, plan_first_of(&pending, &planner, None)?))
-}
-
-fn plan_first_of(
-    pending: &[Segment],
-    planner: &FilterPlanner,
-    base: Option<&Filter>,
-) -> Result<NextFilter> {
-    match pending {
-        [first, later @ ..] => Ok(planner.next(base, *first, later)),
-        [] => Err(Error::bug(
-            "the build of a duplicate filter has no step to perform",
-        )),
-    }
+    let segments = planner.pending_segments(None);
+    let pending = measure(session, scanner, guard, None, segments).await?;
+    Ok((None, planner.next(None, &pending)))
 }
 
 /// Returns the current filter, unless it is damaged or may lack rows of the days that it covers.
@@ -149,35 +137,53 @@ async fn read_planner(
         parent.default_partition().is_some(),
         guard.state.closed_before,
         inbox.policy(),
+        temp_file_limit_bytes(session).await?,
     ))
 }
 
-/// Returns the segments that `base` lacks, each with an estimate of its messages. The estimate
-/// comes from a sample, because the server's statistics are missing after a restore or an upgrade.
-async fn count_pending(
-    session: &mut Session,
-    guard: &Guard,
-    planner: &FilterPlanner,
-    base: Option<&Filter>,
-) -> Result<Vec<Segment>> {
-    let mut pending = planner.pending_segments(base);
-    let mut from = base.map(|base| base.until);
-    for segment in &mut pending {
-        let is_in_segment =
-            |day: &&Relation| day.range().is_some_and(|day| day.overlaps(segment.range()));
-        let partitions = guard.parent.attached().filter(is_in_segment);
-        let tables: Vec<u32> = partitions.map(|day| day.oid).collect();
-        let bytes = statistics::total_bytes(session, tables).await?;
+async fn temp_file_limit_bytes(session: &mut Session) -> Result<Option<i64>> {
+    // A negative value means no limit.
+    let query = sql!("select pg_size_bytes(current_setting('temp_file_limit'))");
+    let bytes: i64 = session.fetch_value(&Role::Login, query).await?;
+    Ok((bytes >= 0).then_some(bytes))
+}
 
-        let query = sql!(
-            "select count(*) * {one_in}
-             from {inbox} tablesample system (100.0 / {one_in}) repeatable (0) where {days}",
-            one_in = (bytes / SAMPLE_BYTES + 1).cast_signed(),
+/// Measures the segments that follow the day `from`, and estimates their messages. The estimate
+/// comes from a sample, because the server's statistics are missing after a restore or an upgrade.
+async fn measure(
+    session: &mut Session,
+    scanner: &Scanner,
+    guard: &Guard,
+    mut from: Option<Day>,
+    segments: Vec<Segment>,
+) -> Result<Vec<PendingSegment>> {
+    let tables_of = |segment: &Segment| {
+        let range = segment.range();
+        let overlaps = move |day: &&Relation| day.range().is_some_and(|day| day.overlaps(range));
+        guard.parent.attached().filter(overlaps).map(|day| day.oid)
+    };
+    let tables: BTreeSet<u32> = segments.iter().flat_map(tables_of).collect();
+    let sizes = statistics::bytes_by_table(session, tables).await?;
+
+    let mut pending = Vec::new();
+    let mut counts = Vec::new();
+    for &segment in &segments {
+        let bytes: u64 = tables_of(&segment).filter_map(|oid| sizes.get(&oid)).sum();
+        counts.push(sql!(
+            "(select count(*) * {one_in}
+              from {inbox} tablesample system (100.0 / {one_in}) repeatable (0) where {days})",
+            one_in = (bytes * segments.len() as u64 / SAMPLE_BYTES + 1).cast_signed(),
             inbox = guard.parent.name,
             days = days_sql(from, segment.until),
-        );
-        segment.messages = scan_value(session, &guard.parent, query).await?;
+        ));
+        pending.push(PendingSegment { segment, bytes });
         from = Some(segment.until);
+    }
+
+    let query = sql!("select array[{counts}]", counts);
+    let counts: Vec<i64> = scanner.fetch_value(session, query).await?;
+    for (pending, messages) in pending.iter_mut().zip(counts) {
+        pending.segment.messages = messages;
     }
     Ok(pending)
 }
@@ -189,11 +195,12 @@ async fn count_pending(
 /// that was two thirds of all WAL.
 async fn count_missing_buckets(
     session: &mut Session,
+    scanner: &Scanner,
     guard: &mut Guard,
     table: &QualifiedName,
 ) -> Result<()> {
     let query = sql!("select count(fingerprints) from {table}", table);
-    let rows: i64 = scan_value(session, &guard.parent, query).await?;
+    let rows: i64 = scanner.fetch_value(session, query).await?;
 
     let store_count = |state: &mut GuardState| {
         if let Some(filter) = &mut state.filter {
@@ -203,39 +210,30 @@ async fn count_missing_buckets(
     guard.change(session, store_count).await
 }
 
-/// Fails if the largest step of a rebuild would exceed `temp_file_limit`. If that is in doubt, it
-/// builds that segment and drops it again, because only the server knows how much its plan spills.
+/// Fails if a rebuild would exceed `temp_file_limit`. Only a step with a single segment can do so.
+/// If that is in doubt, this builds the largest segment and drops it again.
 pub(crate) async fn try_rebuild(session: &mut Session, inbox: &Inbox) -> Result<()> {
-    if !may_exceed_temp_file_limit(session, &inbox.parent).await? {
+    if temp_file_limit_bytes(session).await?.is_none() {
         return Ok(());
     }
 
     let guard = Guard::load(session, inbox.name()).await?;
+    let scanner = Scanner::of(session, &guard.parent).await?;
     let planner = read_planner(session, inbox, &guard).await?;
-    let mut pending = count_pending(session, &guard, &planner, None).await?;
-    pending.sort_by_key(|segment| Reverse(segment.messages));
-    let largest = plan_first_of(&pending, &planner, None)?;
+    let segments = planner.pending_segments(None);
+    let mut pending = measure(session, &scanner, &guard, None, segments).await?;
+    pending.sort_by_key(|pending| Reverse(pending.segment.messages));
+    let largest = pending[0].segment;
+    if planner.has_temp_space_for(largest.messages) {
+        return Ok(());
+    }
 
     let number = next_free_number(&guard);
-    let from = pending[0].from.instant().map(Day::containing);
-    let added = days_sql(from, largest.until);
-    let mut statements = create_and_fill_sql(&guard, number, None, &largest, added);
+    let trial = planner.next(None, &pending);
+    let from = largest.from.instant().map(Day::containing);
+    let mut statements = create_and_fill_sql(&guard, number, None, &trial, from);
     statements.extend(lock_limits::drop_table_sql(&guard.names.filter(number)));
-    execute_scan(session, &guard.parent, statements).await
-}
-
-/// Whether `temp_file_limit` is set, and so low that a step of a rebuild could reach it.
-async fn may_exceed_temp_file_limit(session: &mut Session, inbox: &Parent) -> Result<bool> {
-    // The setting is in kilobytes, and -1 means no limit.
-    let query = sql!(
-        "select setting::bigint >= 0 and setting::bigint * 1024 < {MAX_SPILL_FACTOR} * (
-           select sum(pg_relation_size(relid)) from pg_partition_tree({inbox}::oid::regclass)
-         )
-         from pg_settings where name = 'temp_file_limit'",
-        MAX_SPILL_FACTOR,
-        inbox = inbox.oid,
-    );
-    session.fetch_value(&Role::Login, query).await
+    scanner.execute(session, statements).await
 }
 
 /// Drops a filter table, unless the guard uses it. Fails at once if it is locked, as by a dump.
@@ -272,13 +270,13 @@ pub(super) fn source_sql(names: &ObjectNames, filter: Option<&Filter>) -> Sql {
     }
 }
 
-/// Creates a filter table with the kept segments of `base`, and the messages that match `is_added`.
+/// Creates a filter table with the kept segments of `base`, and the messages since the day `from`.
 fn create_and_fill_sql(
     guard: &Guard,
     number: u32,
     base: Option<&Filter>,
     next: &NextFilter,
-    is_added: Sql,
+    from: Option<Day>,
 ) -> Vec<Sql> {
     let filter = guard.names.filter(number);
     let stored_key = key_sql::fields(&guard.key, "stored");
@@ -302,13 +300,16 @@ fn create_and_fill_sql(
         filter,
         inbox = guard.parent.name,
         hash = key_sql::hash(&guard.key, &stored_key, guard.state.seed),
-        is_added,
+        is_added = days_sql(from, next.until),
+        added = segment_sql::added(next, from),
         last_bucket = next.buckets - 1,
         base = base_table,
         last_bucket_of_base = base.map_or(0, |base| base.buckets - 1),
         ends = segment_sql::read_ends(base.map_or(1, |base| base.segments().len())),
-        kept = segment_sql::kept_fingerprints(next),
-        new_ends = segment_sql::new_ends(next),
+        kept = segment_sql::kept(next),
+        segments = segment_sql::segments(next, from),
+        together = segment_sql::together(next),
+        is_throttled = next.is_throttled,
     ));
     statements
 }
@@ -386,36 +387,50 @@ fn next_free_number(guard: &Guard) -> u32 {
 }
 
 /// Returns the number of the latest day after the first open day that has rows, or 0.
-async fn latest_future_day(session: &mut Session, guard: &Guard) -> Result<i64> {
+async fn latest_future_day(session: &mut Session, scanner: &Scanner, guard: &Guard) -> Result<i64> {
     let query = sql!(
         "select coalesce(max(inbox_day) - date 'epoch', 0)
          from {inbox} where inbox_day >= {closed_before} + 1",
         inbox = guard.parent.name,
         closed_before = guard.state.closed_before,
     );
-    scan_value(session, &guard.parent, query).await
+    scanner.fetch_value(session, query).await
 }
 
-/// Executes statements that read whole days, in one transaction.
-async fn execute_scan(session: &mut Session, inbox: &Parent, statements: Vec<Sql>) -> Result<()> {
-    let limit = scan_limit::of_table(session, inbox).await?;
-    let script = Script::transaction(Role::owner(&inbox.owner), statements)
-        .with_timeouts(LOCK_TIMEOUT, limit);
-    session.execute(&script).await
+/// Runs statements that read whole days, as the inbox's owner and with a time limit that suits it.
+struct Scanner {
+    role: Role,
+    limit: Duration,
 }
 
-/// Returns the single value of a query that reads whole days.
-async fn scan_value<T: DeserializeOwned>(
-    session: &mut Session,
-    inbox: &Parent,
-    query: Sql,
-) -> Result<T> {
-    let as_json = sql!("select to_json(({query}))", query);
-    scan_limit::fetch_json(session, inbox, as_json).await
+impl Scanner {
+    async fn of(session: &mut Session, inbox: &Parent) -> Result<Self> {
+        Ok(Self {
+            role: Role::owner(&inbox.owner),
+            limit: scan_limit::of_table(session, inbox).await?,
+        })
+    }
+
+    /// Executes the statements in one transaction.
+    async fn execute(&self, session: &mut Session, statements: Vec<Sql>) -> Result<()> {
+        let script = Script::transaction(self.role.clone(), statements)
+            .with_timeouts(LOCK_TIMEOUT, self.limit);
+        session.execute(&script).await
+    }
+
+    /// Returns the single value of a query.
+    async fn fetch_value<T: DeserializeOwned>(
+        &self,
+        session: &mut Session,
+        query: Sql,
+    ) -> Result<T> {
+        let as_json = sql!("select to_json(({query}))", query);
+        session.fetch_json(&self.role, as_json, self.limit).await
+    }
 }
 
 /// The condition for the rows from the day `from`, or from the beginning, to before `until`.
-fn days_sql(from: Option<Day>, until: Day) -> Sql {
+pub(super) fn days_sql(from: Option<Day>, until: Day) -> Sql {
     match from {
         Some(from) => sql!("inbox_day >= {from} and inbox_day < {until}", from, until),
         None => sql!("inbox_day < {until}", until),

@@ -1,12 +1,15 @@
 //! The expressions in `sql/guard/filter.sql` that take a bucket apart into its segments, and put
-//! the kept ones together again. `inbox/filter.rs` describes the layout of a bucket.
+//! the new one together. `inbox/filter.rs` describes the layout of a bucket.
 //!
 //! `fingerprints` is the old bucket, and `ends` is the array that [`read_ends`] makes of it. The
-//! segment at position 0 lies between the offsets `ends[1]` and `ends[2]`, and so on.
+//! segment at position 0 lies between the offsets `ends[1]` and `ends[2]`, and so on. The segment
+//! at position 0 of the new bucket is the column `segment_0`, and consists of `kept_0`, `added_0`
+//! or both.
 
+use super::filter::days_sql;
 use crate::service::{
-    inbox::NextFilter,
-    postgres::{Sql, sql},
+    inbox::{Day, Identifier, NextFilter},
+    postgres::{Sql, ToSql, sql},
 };
 
 const BYTES_PER_END: i64 = 2;
@@ -31,23 +34,73 @@ pub(super) fn read_ends(segments: usize) -> Vec<Sql> {
     ends
 }
 
-/// Returns the fingerprints of the segments that the next filter keeps.
-pub(super) fn kept_fingerprints(next: &NextFilter) -> Sql {
-    concatenate(next.kept.iter().map(|&position| {
+/// Returns a column for each segment that the next filter keeps.
+pub(super) fn kept(next: &NextFilter) -> Vec<Sql> {
+    let select = |(position, &old_position)| {
         sql!(
-            "substring(fingerprints from {start} + 1 for {length})",
-            start = start(position),
-            length = length(position),
+            "substring(fingerprints from {start} + 1 for {length}) as {kept}",
+            start = start(old_position),
+            length = length(old_position),
+            kept = column("kept", position),
         )
-    }))
+    };
+    next.kept.iter().enumerate().map(select).collect()
 }
 
-/// Returns the ends that the new bucket stores: one for each of its segments but the last.
-pub(super) fn new_ends(next: &NextFilter) -> Sql {
-    concatenate((1..next.segments.len()).map(|count| {
-        let lengths = next.kept[..count].iter().copied().map(length);
-        sql!("int2send(({end})::int2)", end = Sql::join(lengths, " + "))
-    }))
+/// Returns a column for each segment that gets messages, which are those since the day `from`.
+pub(super) fn added(next: &NextFilter, from: Option<Day>) -> Vec<Sql> {
+    let positions = (0..next.segments.len()).filter(|&position| is_added_to(next, position, from));
+    let select = |position: usize| {
+        let previous = next.segments[..position].last();
+        sql!(
+            "coalesce(string_agg(fingerprint, '') filter (where {days}), '') as {added}",
+            days = days_sql(previous.map(|it| it.until), next.segments[position].until),
+            added = column("added", position),
+        )
+    };
+    positions.map(select).collect()
+}
+
+/// Returns a column for each segment of the new bucket.
+pub(super) fn segments(next: &NextFilter, from: Option<Day>) -> Vec<Sql> {
+    let select = |position| {
+        let kept = (position < next.kept.len()).then(|| column("kept", position));
+        let added = is_added_to(next, position, from).then(|| column("added", position));
+        sql!(
+            "{parts} as {segment}",
+            parts = Sql::join(kept.into_iter().chain(added), " || "),
+            segment = column("segment", position),
+        )
+    };
+    (0..next.segments.len()).map(select).collect()
+}
+
+/// Returns the new bucket: its segments, and the end of each but the last.
+pub(super) fn together(next: &NextFilter) -> Sql {
+    let segments: Vec<Sql> = (0..next.segments.len())
+        .map(|position| column("segment", position))
+        .collect();
+    let ends = (1..segments.len()).map(|count| {
+        let lengths = segments[..count]
+            .iter()
+            .map(|segment| sql!("octet_length({segment})", segment));
+        // Without `least`, an overfull bucket would cause an error instead of being left out.
+        sql!(
+            "int2send(least({end}, 32767)::int2)",
+            end = Sql::join(lengths, " + ")
+        )
+    });
+    Sql::join(segments.iter().cloned().chain(ends), " || ")
+}
+
+/// Whether a segment gets messages. The last one always does, even if its range of days is empty.
+fn is_added_to(next: &NextFilter, position: usize, from: Option<Day>) -> bool {
+    let is_last = position + 1 == next.segments.len();
+    is_last || from.is_none_or(|from| next.segments[position].until > from)
+}
+
+fn column(prefix: &str, position: usize) -> Sql {
+    Identifier(format!("{prefix}_{position}")).to_sql()
 }
 
 fn start(position: usize) -> Sql {
@@ -60,10 +113,6 @@ fn length(position: usize) -> Sql {
         end = start(position + 1),
         start = start(position)
     )
-}
-
-fn concatenate(parts: impl Iterator<Item = Sql>) -> Sql {
-    Sql::join([sql!("''::bytea")].into_iter().chain(parts), " || ")
 }
 
 fn to_i64(number: usize) -> i64 {
