@@ -24,17 +24,12 @@ from (
   group by bucket
 ) as new
 -- With `offset 0`, the previous filter is read bucket by bucket, and is neither hashed nor sorted.
--- If the new filter has more buckets, each begins with all of the bucket that it was split from.
 cross join lateral (
   select {together} as together
   from (
     select {segments}
     from (
-      select {kept}
-      from (
-        select fingerprints, array[{ends}] as ends
-        from {base} as base where base.bucket = new.bucket & {last_bucket_of_base} offset 0
-      ) as known
+      {kept}
     ) as kept
     offset 0
   ) as segments

@@ -1,5 +1,6 @@
 //! The duplicate filter: a table with a fingerprint (4 bytes of hash) of each key in the closed
-//! partitions. This file decides what the next filter contains, and how many buckets it has.
+//! partitions. This file decides what the next filter contains, and `filter_size.rs` how many
+//! buckets it has.
 //!
 //! Invariant: each stored key with an `inbox_day` before [`Filter::until`] has its fingerprint in
 //! its bucket, or that bucket has no row.
@@ -13,27 +14,14 @@ use std::{fmt, time::Duration};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-use super::{Bound, Day, Policy, Range, Relation};
-
-/// A filter is sized for at most this many messages in an average bucket.
-const BUCKET_SIZE: i64 = 128;
-
-/// The buckets are doubled above this average. The margin keeps noise from causing that.
-const FULL_BUCKET_SIZE: i64 = BUCKET_SIZE * 3 / 2;
-
-/// With fewer buckets, the planner would not use the filter's index. inboxd needs that index's scan
-/// counter to count duplicates.
-const MIN_BUCKETS: i64 = 1_024;
-
-/// A filter with this many times the buckets that it needs is rebuilt with fewer.
-const OVERSIZE_FACTOR: i64 = 4;
+use super::{
+    Bound, Day, Policy, Range, Relation,
+    filter_size::{BUCKET_SIZE, Contents, are_many_missing},
+};
+use crate::service::format::count;
 
 /// More segments would let fingerprints expire sooner, but each takes two bytes in every bucket.
 const SEGMENTS_PER_RETENTION: i64 = 8;
-
-/// Traffic is extrapolated this far at most, so that a retention of many years does not begin with
-/// gigabytes of empty buckets.
-const MAX_EXTRAPOLATED_DAYS: i64 = 366;
 
 /// A step adds no further segment beyond this many messages, or this much of partitions. At
 /// 125 MB/s, it then reads for two minutes at most, and writes 3.5 GB of temporary files.
@@ -75,6 +63,7 @@ impl Filter {
             from: Bound::Min,
             until: self.until,
             messages: self.buckets * BUCKET_SIZE / 2,
+            copies: 0,
         }]
     }
 
@@ -90,7 +79,7 @@ impl Filter {
 
     /// Whether more than 1% of the buckets have no row.
     pub(crate) fn misses_many_buckets(&self) -> bool {
-        self.missing_buckets * 100 > self.buckets
+        are_many_missing(self.missing_buckets, self.buckets)
     }
 
     /// Whether all partitions were attached after the filter was built, as after a restore or
@@ -149,6 +138,10 @@ pub(crate) struct Segment {
     pub(crate) until: Day,
     /// An estimate, which is only used to choose the number of buckets.
     pub(crate) messages: i64,
+    /// An estimate of the surplus fingerprints that the splitting of buckets has left behind.
+    /// Version 0.6 did not record them.
+    #[serde(default)]
+    pub(crate) copies: i64,
 }
 
 impl Segment {
@@ -159,8 +152,12 @@ impl Segment {
         }
     }
 
+    pub(super) fn fingerprints(self) -> i64 {
+        self.messages + self.copies
+    }
+
     /// The number of days that it spans. `None` if it has no first day.
-    fn days(self) -> Option<i64> {
+    pub(super) fn days(self) -> Option<i64> {
         let first = Day::containing(self.from.instant()?);
         Some(self.until.number() - first.number())
     }
@@ -172,6 +169,7 @@ impl Segment {
             from: self.from,
             until: next.until,
             messages: self.messages + next.messages,
+            copies: self.copies + next.copies,
         };
         let fits = joined.days().is_some_and(|days| days <= max_days);
         (fits || self.from == next.from).then_some(joined)
@@ -214,8 +212,6 @@ pub(crate) struct NextFilter {
     /// several segments are pending: the inserts' searches then load the disk more than the build
     /// does, and every pause prolongs them.
     pub(crate) is_throttled: bool,
-    /// Whether it has so many more buckets than it needs that a rebuild is worth its cost.
-    pub(crate) is_oversized: bool,
 }
 
 impl FilterPlanner {
@@ -255,6 +251,7 @@ impl FilterPlanner {
             from: base.map_or(Bound::Min, |base| Bound::At(base.until.start())),
             until: self.closed_before,
             messages: 0,
+            copies: 0,
         };
 
         let mut segments: Vec<Segment> = Vec::new();
@@ -267,7 +264,7 @@ impl FilterPlanner {
                 let partition = Segment {
                     from: range.from,
                     until: end.map_or(uncovered.until, |end| end.min(uncovered.until)),
-                    messages: 0,
+                    ..uncovered
                 };
                 self.append(&mut segments, partition);
             }
@@ -286,29 +283,26 @@ impl FilterPlanner {
     /// 1. A segment is kept for as long as one of its partitions exists.
     /// 2. As many segments are added as fit into one step, and at least one.
     /// 3. The added partitions join the last segment if it has room for them.
-    /// 4. A filter gets the buckets that it will need after a full retention. It keeps that number
-    ///    until they would be fuller than [`FULL_BUCKET_SIZE`]. Only a rebuild lowers it.
     pub(crate) fn next(&self, base: Option<&Filter>, pending: &[PendingSegment]) -> NextFilter {
-        let (kept, mut segments): (Vec<usize>, Vec<Segment>) = base
+        let (kept, kept_segments): (Vec<usize>, Vec<Segment>) = base
             .map_or_else(Vec::new, Filter::segments)
             .into_iter()
             .enumerate()
             .filter(|(_, segment)| self.has_partition_of(*segment))
             .unzip();
 
-        let (added, later) = pending.split_at(self.segments_in_next_step(pending));
-        for added in added {
-            self.append(&mut segments, added.segment);
-        }
-        let later = later.iter().map(|later| later.segment);
-        let complete: Vec<Segment> = segments.iter().copied().chain(later).collect();
-
-        let messages = self.expected_messages(&complete);
-        let needed = buckets_for(messages, FULL_BUCKET_SIZE);
-        let buckets = match base {
-            Some(base) if base.buckets >= needed => base.buckets,
-            Some(_) | None => buckets_for(messages, BUCKET_SIZE),
+        let pending_segments: Vec<Segment> = pending.iter().map(|it| it.segment).collect();
+        let contents = Contents {
+            base,
+            kept: &kept_segments,
+            pending: &pending_segments,
         };
+        let buckets = contents.choose_buckets(self.lifetime_days);
+
+        let mut segments = contents.kept_in(buckets).collect();
+        for &added in &pending_segments[..self.segments_in_next_step(pending)] {
+            self.append(&mut segments, added);
+        }
         NextFilter {
             kept,
             until: segments
@@ -317,7 +311,6 @@ impl FilterPlanner {
             segments,
             buckets,
             is_throttled: pending.len() == 1,
-            is_oversized: buckets >= needed * OVERSIZE_FACTOR,
         }
     }
 
@@ -358,35 +351,6 @@ impl FilterPlanner {
         // A default partition can hold rows of any day.
         self.has_default_partition || self.partitions.iter().any(overlaps)
     }
-
-    /// The number of messages in the filter after a full retention at the average rate of these
-    /// segments. An adopted table counts with its rows, but says nothing about that rate.
-    fn expected_messages(&self, segments: &[Segment]) -> i64 {
-        let mut adopted = 0;
-        let mut daily = 0;
-        let mut busy_days = 0;
-        for segment in segments.iter().filter(|segment| segment.messages > 0) {
-            match segment.days() {
-                Some(days) => {
-                    daily += segment.messages;
-                    busy_days += days;
-                }
-                None => adopted += segment.messages,
-            }
-        }
-
-        let per_day = daily / busy_days.max(1);
-        adopted + daily.max(per_day * self.lifetime_days.min(MAX_EXTRAPOLATED_DAYS))
-    }
-}
-
-/// The smallest power of two of buckets that holds the messages at this average size.
-fn buckets_for(messages: i64, bucket_size: i64) -> i64 {
-    let mut buckets = MIN_BUCKETS;
-    while buckets * bucket_size < messages {
-        buckets *= 2;
-    }
-    buckets
 }
 
 #[cfg(test)]
@@ -412,6 +376,7 @@ mod tests {
             from: Bound::At(at(from, 0)),
             until: day(until),
             messages,
+            copies: 0,
         }
     }
 
@@ -515,30 +480,17 @@ mod tests {
     }
 
     #[test]
-    fn the_buckets_are_chosen_for_a_full_retention_and_change_only_by_a_wide_margin() {
-        let planner = planner(7, 1..=2);
-        let buckets = |base: Option<Filter>, added| {
-            let next = planner.next(base.as_ref(), &pending(&[added]));
-            (!next.is_oversized).then_some(next.buckets)
-        };
-        let after_one_day = |buckets| Some(filter(buckets, &[segment(1, 2, MILLION)]));
-        let second_day = |messages| segment(2, 3, messages);
-        let adopted = Segment {
-            from: Bound::Min,
-            ..segment(1, 2, MILLION)
-        };
-
-        assert_eq!(buckets(None, segment(1, 2, MILLION)), Some(65_536));
-        assert_eq!(buckets(None, adopted), Some(8_192));
-        for (current, messages, expected) in [
-            (65_536, 0, Some(65_536)),
-            (65_536, 2 * MILLION, Some(65_536)),
-            (65_536, 3 * MILLION, Some(131_072)),
-            (131_072, MILLION, Some(131_072)),
-            (262_144, MILLION, None),
-        ] {
-            let next = buckets(after_one_day(current), second_day(messages));
-            assert_eq!(next, expected, "{current} buckets, {messages} messages");
-        }
+    fn a_filter_of_version_0_6_is_copied_with_its_segments_and_buckets() {
+        let stored = r#"{
+            "number": 3, "buckets": 65536, "until": "2026-12-02", "attachments": [],
+            "latest_day": 0, "missing_buckets": 0, "segments": [
+                {"from": "2026-12-01T00:00:00+00:00", "until": "2026-12-02", "messages": 1000000}
+            ]
+        }"#;
+        let base: Filter = serde_json::from_str(stored).unwrap();
+        let days = [1, 2].map(|from| segment(from, from + 1, MILLION));
+        let next = planner(7, 1..=2).next(Some(&base), &pending(&days[1..]));
+        assert_eq!((next.kept, next.buckets), (vec![0], 65_536));
+        assert_eq!(next.segments, days);
     }
 }

@@ -6,6 +6,7 @@ mod defect;
 mod doubled;
 mod facts;
 mod filter;
+mod filter_size;
 mod guard_state;
 #[expect(clippy::module_inception, reason = "a type is in the file of its name")]
 mod inbox;

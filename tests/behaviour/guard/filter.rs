@@ -11,7 +11,9 @@ use crate::support::{
     Output,
     consumer::ISOLATION_LEVELS,
     filter::{FAIL_BUILDS, STATE, check_filter, insert_many, without_guard},
-    scenario::{FIRST_DAY, FIRST_PARTITION, Scenario, attempt, attempt_on, commit, insert},
+    scenario::{
+        FIRST_DAY, FIRST_PARTITION, Scenario, attempt, attempt_on, commit, insert, message_id,
+    },
 };
 
 /// The most that the filter may take for each stored id, including its index.
@@ -58,6 +60,16 @@ async fn live(scenario: &Scenario, days: u32, messages: u32) {
     for _ in 0..days {
         receive(scenario, messages).await;
         night(scenario).await;
+    }
+}
+
+/// Like [`live`], but cheaper for a large inbox: it checks only the samples on each night.
+async fn live_with_samples(scenario: &Scenario, days: u32, messages: u32) {
+    for _ in 0..days {
+        receive(scenario, messages).await;
+        scenario.live_days(1).await;
+        assert_eq!(day(&filter(scenario).await["until"]), today(scenario));
+        assert_duplicates_are_detected(scenario, "read committed").await;
     }
 }
 
@@ -132,19 +144,19 @@ fn assert_no_reset(run: &Output) {
     assert!(!steps.iter().any(is_reset), "{}", run.stdout);
 }
 
-/// Lives through three retention periods, in which no run may read a partition before yesterday's.
+/// Lives through two retention periods, in which no run may read a partition before yesterday's.
 /// The filter must stay small.
 async fn steady_traffic(retention_days: u32, messages: u32) -> Scenario {
     let scenario = Scenario::inbox_with(&[&format!("--retention={retention_days}d")]).await;
     let mut sizes = BTreeSet::new();
-    for _ in 0..3 * retention_days {
-        receive(&scenario, messages).await;
+    for _ in 0..2 * retention_days {
         let (yesterday, before) = (today(&scenario), scans(&scenario).await);
-        night(&scenario).await;
+        live_with_samples(&scenario, 1, messages).await;
         let scanned = scanned_since(&scenario, &before).await;
         assert_eq!(scanned.first(), Some(&yesterday), "{scanned:?}");
         sizes.insert(buckets(&scenario).await);
     }
+    assert_filter_is_complete(&scenario).await;
     assert_eq!(sizes.len(), 1, "the number of buckets changed: {sizes:?}");
     let bytes = bytes_per_id(&scenario).await;
     println!("{retention_days} days: {bytes:.2} bytes per id");
@@ -204,7 +216,7 @@ async fn no_key_is_lost_when_the_retention_is_shortened_and_then_lengthened() {
 #[tokio::test]
 async fn a_tenfold_backfill_doubles_the_buckets_without_a_rebuild() {
     let scenario = Scenario::inbox_with(&["--retention=3d"]).await;
-    live(&scenario, 3, 18_000).await;
+    live_with_samples(&scenario, 3, 18_000).await;
     let usual = buckets(&scenario).await;
 
     receive(&scenario, 180_000).await;
@@ -215,7 +227,8 @@ async fn a_tenfold_backfill_doubles_the_buckets_without_a_rebuild() {
     assert!(buckets(&scenario).await >= 2 * usual);
 
     // The segments from before the doubling expire, and then the backfill does.
-    live(&scenario, 7, 1_000).await;
+    live_with_samples(&scenario, 3, 1_000).await;
+    live(&scenario, 4, 1_000).await;
 }
 
 #[tokio::test]
@@ -290,25 +303,123 @@ async fn the_filter_shrinks_after_a_large_adopted_table_has_expired() {
     let table = "create table inbox (message_id uuid primary key, topic text not null)";
     scenario.app.execute(table).await;
     scenario.app.execute(&insert_many(300_000)).await;
-    scenario.ok(&["adopt", "--yes", "--retention=4d"]).await;
+    let adopt = ["adopt", "--yes", "--retention=4d", "--removal-delay=0s"];
+    scenario.ok(&adopt).await;
     let adopted = "select tableoid::regclass::text from inbox limit 1";
     let adopted: String = scenario.admin.value(adopted).await;
 
-    live(&scenario, 4, 15_000).await;
-    let large = buckets(&scenario).await;
-    assert_eq!(large, 4_096, "the table must not count as a day's traffic");
-    for _ in 0..8 {
-        if scenario.exists(&adopted).await {
-            live(&scenario, 1, 15_000).await;
-        }
-    }
-    assert!(!scenario.exists(&adopted).await);
+    live_with_samples(&scenario, 4, 15_000).await;
+    let large = filter(&scenario).await;
+    let buckets_before = &large["buckets"];
+    assert_eq!(buckets_before, 4_096, "it is not a day's traffic");
+    assert!(scenario.exists(&adopted).await);
 
-    live(&scenario, 4, 15_000).await;
+    // While the smaller filter is built, inserts search only yesterday, as on any other night.
+    receive(&scenario, 15_000).await;
+    let (yesterday, before) = (today(&scenario), scans(&scenario).await);
+    let gates = Gates::close(&scenario).await;
+    scenario.skip_days(1);
+    let run = tokio::spawn(scenario.inboxd(&["run"]).run());
+    let segments = large["segments"].as_array().unwrap().len();
+    Gates::wait_at(&scenario, segments.try_into().unwrap()).await;
+    assert!(!scenario.exists(&adopted).await);
+    assert_eq!(days_used_by_new_message(&scenario).await[0], yesterday);
+    for isolation in ISOLATION_LEVELS {
+        assert_duplicates_are_detected(&scenario, isolation).await;
+    }
+
+    // No partial filter comes in between, and the new one is made from the old one.
+    drop(gates);
+    run.await.unwrap().success();
+    let scanned = scanned_since(&scenario, &before).await;
+    assert_eq!(scanned.first(), Some(&yesterday));
+    let small = filter(&scenario).await;
+    assert_eq!(small["number"], large["number"].as_i64().unwrap() + 1);
+    assert_eq!(small["buckets"], 1_024);
+    assert_eq!(
+        days_used_by_new_message(&scenario).await,
+        [today(&scenario)]
+    );
+    assert_filter_is_complete(&scenario).await;
     let bytes = bytes_per_id(&scenario).await;
-    println!("after an adopted table: {bytes:.2} bytes per id");
-    assert!(buckets(&scenario).await < large);
     assert!(bytes <= MAX_BYTES_PER_ID, "{bytes}");
+}
+
+/// The days whose partitions the insert of a new message locks. The fast path locks only today's.
+async fn days_used_by_new_message(scenario: &Scenario) -> Vec<NaiveDate> {
+    let new = "insert into inbox (message_id, topic) values (gen_random_uuid(), 'new')";
+    // The first message of a day has to record that day, and so never takes the fast path.
+    scenario.app.execute(new).await;
+    let mut transaction = scenario.open_transaction(new).await;
+    let locked = r"select to_date(right(relname, 10), 'YYYY_MM_DD')
+                   from pg_locks join pg_class on oid = relation
+                   where pid = pg_backend_pid() and relname ~ '^inbox_\d{4}_\d\d_\d\d$'
+                   group by 1 order by 1";
+    let days = sqlx::query_scalar(locked).fetch_all(&mut transaction).await;
+    commit(transaction).await;
+    days.unwrap()
+}
+
+/// Changes the filter's table so that no maintenance run notices it.
+async fn edit_filter(scenario: &Scenario, statement: &str) {
+    let table = filter_table(scenario).await;
+    // The statement marks the table as damaged in its comment.
+    let comment = format!("select obj_description('{table}'::regclass)");
+    let comment: String = scenario.admin.value(&comment).await;
+    let edit = format!("{statement}; comment on table {table} is $${comment}$$");
+    scenario.admin.execute(&edit).await;
+}
+
+#[tokio::test]
+async fn a_merge_removes_copies_but_keeps_a_missing_bucket_missing_and_a_key_in_two_segments() {
+    let scenario = Scenario::inbox_with(&["--retention=11d", "--removal-delay=0s"]).await;
+    live(&scenario, 1, 2_000).await;
+    // The duplicate moves to the second day, whose messages make each bucket split into four.
+    assert_eq!(scenario.deliver(1).await, Ok(0));
+    live_with_samples(&scenario, 1, 50_000).await;
+    assert_eq!(buckets(&scenario).await, 4_096);
+
+    // This is what an overfull bucket looks like.
+    let table = filter_table(&scenario).await;
+    let bucket_of_duplicate = format!(
+        "select uuid_hash_extended('{}', {}) & 4095",
+        message_id(1),
+        state(&scenario).await["seed"]
+    );
+    let missing = scenario.admin.value::<i64>(&bucket_of_duplicate).await ^ 1;
+    let delete = format!("delete from {table} where bucket = {missing}");
+    edit_filter(&scenario, &delete).await;
+
+    scenario.ok(&["policy", "--retention=3d"]).await;
+    live(&scenario, 1, 20).await;
+    let merged = filter(&scenario).await;
+    assert_eq!(merged["buckets"], 1_024);
+    assert_eq!(merged["missing_buckets"], 1);
+    // With three segments, each bucket has four bytes of ends.
+    let table = filter_table(&scenario).await;
+    let fingerprints = format!("select sum(length(fingerprints) - 4) / 4 from {table}");
+    let fingerprints: i64 = scenario.admin.value(&fingerprints).await;
+    assert!((51_800..=52_022).contains(&fingerprints), "{fingerprints}");
+
+    live_with_samples(&scenario, 1, 20).await;
+    assert!(!scenario.exists(FIRST_PARTITION).await);
+    assert_eq!(scenario.deliver(1).await, Ok(0));
+}
+
+#[tokio::test]
+#[ignore = "slow"]
+async fn the_filter_stays_small_for_a_month_after_the_retention_goes_from_a_week_to_a_year() {
+    let scenario = Scenario::inbox().await;
+    live_with_samples(&scenario, 8, 13_000).await;
+    scenario.ok(&["policy", "--retention=365d"]).await;
+    for night in 1..=30 {
+        live_with_samples(&scenario, 1, 13_000).await;
+        let bytes = bytes_per_id(&scenario).await;
+        println!("night {night}: {bytes:.1} bytes per id");
+        assert!(bytes <= 16.0, "night {night}: {bytes}");
+    }
+    assert!(buckets(&scenario).await > 1_024);
+    assert_eq!(filter(&scenario).await["missing_buckets"], 0);
 }
 
 /// Stops each step of a rebuild before it creates its table, until the test lets it pass.
@@ -520,16 +631,12 @@ async fn downgrade(scenario: &Scenario) {
     let trailer_bytes = 2 * (segments.as_array().unwrap().len() - 1);
     filter.remove("missing_buckets");
     state["version"] = 1.into();
-    // The update marks the table as damaged in its comment.
-    let comment = format!("select obj_description('{table}'::regclass)");
-    let comment: String = scenario.admin.value(&comment).await;
     let rewrite = format!(
         "update {table}
          set fingerprints = substring(fingerprints for length(fingerprints) - {trailer_bytes});
-         comment on table {table} is $${comment}$$;
          comment on function inbox_guard is $$Managed by inboxd: {state}$$"
     );
-    scenario.admin.execute(&rewrite).await;
+    edit_filter(scenario, &rewrite).await;
 }
 
 /// Upgrades as documented, and lives until the partitions of the old filter have expired.

@@ -36,7 +36,14 @@ pub(crate) async fn build_next(session: &mut Session, inbox: &Inbox) -> Result<(
     // Load the guard now, because somebody may have attached a partition since the run looked.
     let mut guard = Guard::load(session, inbox.name()).await?;
     let scanner = Scanner::of(session, &guard.parent).await?;
-    let (base, next) = plan_next(session, &scanner, inbox, &guard).await?;
+    // There is no filter to copy at the start of a rebuild.
+    let base = filter_to_copy(&guard).cloned();
+    let from = base.as_ref().map(|base| base.until);
+
+    let planner = read_planner(session, inbox, &guard).await?;
+    let segments = planner.pending_segments(base.as_ref());
+    let pending = measure(session, &scanner, &guard, from, segments).await?;
+    let next = planner.next(base.as_ref(), &pending);
     let latest_day = match &base {
         Some(base) => base.latest_day,
         None => {
@@ -49,7 +56,6 @@ pub(crate) async fn build_next(session: &mut Session, inbox: &Inbox) -> Result<(
 
     let number = next_free_number(&guard);
     let table = guard.names.filter(number);
-    let from = base.as_ref().map(|base| base.until);
     let mut statements = create_and_fill_sql(&guard, number, base.as_ref(), &next, from);
     statements.push(triggers::create_on_filter_sql(&guard.names, &table));
     statements.extend(attach_sql(&guard, number));
@@ -71,30 +77,6 @@ pub(crate) async fn build_next(session: &mut Session, inbox: &Inbox) -> Result<(
         tracing::debug!(%error, %table, "could not read the new duplicate filter");
     }
     Ok(())
-}
-
-/// Plans the next filter, and returns it with the filter that it copies. There is none to copy at
-/// the start of a rebuild.
-async fn plan_next(
-    session: &mut Session,
-    scanner: &Scanner,
-    inbox: &Inbox,
-    guard: &Guard,
-) -> Result<(Option<Filter>, NextFilter)> {
-    let planner = read_planner(session, inbox, guard).await?;
-    if let Some(base) = filter_to_copy(guard) {
-        let segments = planner.pending_segments(Some(base));
-        let pending = measure(session, scanner, guard, Some(base.until), segments).await?;
-        let copy = planner.next(Some(base), &pending);
-        // A filter that is too large is better than a rebuild that cannot finish.
-        if !copy.is_oversized || try_rebuild(session, inbox).await.is_err() {
-            return Ok((Some(base.clone()), copy));
-        }
-    }
-
-    let segments = planner.pending_segments(None);
-    let pending = measure(session, scanner, guard, None, segments).await?;
-    Ok((None, planner.next(None, &pending)))
 }
 
 /// Returns the current filter, unless it is damaged or may lack rows of the days that it covers.
@@ -280,11 +262,6 @@ fn create_and_fill_sql(
 ) -> Vec<Sql> {
     let filter = guard.names.filter(number);
     let stored_key = key_sql::fields(&guard.key, "stored");
-    let base_table = match base {
-        Some(base) => guard.names.filter(base.number).to_sql(),
-        // A rebuild copies one empty bucket into all buckets.
-        None => sql!("(select 0 as bucket, ''::bytea as fingerprints)"),
-    };
 
     // A filter has no dead rows and is dropped after a day, so a vacuum gains nothing.
     let options = sql!("with (autovacuum_vacuum_insert_threshold = -1)");
@@ -303,15 +280,50 @@ fn create_and_fill_sql(
         is_added = days_sql(from, next.until),
         added = segment_sql::added(next, from),
         last_bucket = next.buckets - 1,
-        base = base_table,
-        last_bucket_of_base = base.map_or(0, |base| base.buckets - 1),
-        ends = segment_sql::read_ends(base.map_or(1, |base| base.segments().len())),
-        kept = segment_sql::kept(next),
+        kept = kept_sql(&guard.names, base, next),
         segments = segment_sql::segments(next, from),
         together = segment_sql::together(next),
         is_throttled = next.is_throttled,
     ));
     statements
+}
+
+/// Returns the query for what a new bucket keeps of `base`. It has no row if the bucket is missing.
+fn kept_sql(names: &ObjectNames, base: Option<&Filter>, next: &NextFilter) -> Sql {
+    let Some(base) = base else {
+        // A rebuild keeps nothing, which is one row without columns.
+        return sql!("select");
+    };
+    let read_bucket = |bucket: Sql| {
+        sql!(
+            "select {kept} from (
+               select fingerprints, array[{ends}] as ends
+               from {base} as base where base.bucket = {bucket} offset 0
+             ) as known",
+            kept = segment_sql::kept(next),
+            ends = segment_sql::read_ends(base.segments().len()),
+            base = names.filter(base.number),
+            bucket,
+        )
+    };
+
+    let last_bucket_of_base = base.buckets - 1;
+    if next.buckets >= base.buckets {
+        // After a split, each bucket begins with all of the bucket that it was split from.
+        return read_bucket(sql!(
+            "new.bucket & {last_bucket_of_base}",
+            last_bucket_of_base
+        ));
+    }
+    sql!(
+        sql_file!("guard/merge_buckets"),
+        read_source = read_bucket(sql!("source")),
+        last_bucket_of_base,
+        buckets = next.buckets,
+        sources = base.buckets / next.buckets,
+        joined = segment_sql::joined(next),
+        without_repeats = segment_sql::without_repeats(next),
+    )
 }
 
 /// Attaches a filter table to the partitioned table that groups all filters, creating that parent

@@ -47,6 +47,25 @@ pub(super) fn kept(next: &NextFilter) -> Vec<Sql> {
     next.kept.iter().enumerate().map(select).collect()
 }
 
+/// Returns the aggregates that join each kept segment of several buckets.
+pub(super) fn joined(next: &NextFilter) -> Vec<Sql> {
+    let join = |kept: Sql| sql!("string_agg({kept}, '') as {kept}", kept);
+    kept_columns(next).map(join).collect()
+}
+
+/// Returns each joined segment without the copies that an earlier split has made. A fingerprint
+/// that is in two segments stays in both: its key was delivered again, and outlives the older one.
+pub(super) fn without_repeats(next: &NextFilter) -> Vec<Sql> {
+    let select = |kept: Sql| {
+        sql!(
+            "(select coalesce(string_agg(distinct substring({kept} from start for 4), ''), '')
+              from generate_series(1, octet_length({kept}), 4) as start) as {kept}",
+            kept
+        )
+    };
+    kept_columns(next).map(select).collect()
+}
+
 /// Returns a column for each segment that gets messages, which are those since the day `from`.
 pub(super) fn added(next: &NextFilter, from: Option<Day>) -> Vec<Sql> {
     let positions = (0..next.segments.len()).filter(|&position| is_added_to(next, position, from));
@@ -97,6 +116,10 @@ pub(super) fn together(next: &NextFilter) -> Sql {
 fn is_added_to(next: &NextFilter, position: usize, from: Option<Day>) -> bool {
     let is_last = position + 1 == next.segments.len();
     is_last || from.is_none_or(|from| next.segments[position].until > from)
+}
+
+fn kept_columns(next: &NextFilter) -> impl Iterator<Item = Sql> {
+    (0..next.kept.len()).map(|position| column("kept", position))
 }
 
 fn column(prefix: &str, position: usize) -> Sql {
