@@ -192,7 +192,8 @@ async fn repair_and_run(context: &Context, arguments: &Arguments) -> Result<Outp
     };
     show_progress(
         "the guard trigger is installed. Rebuilding the duplicate filter, which requires reading \
-         all partitions of past days.",
+         all partitions of past days. If the disk is saturated, slowing the consumers down \
+         shortens the rebuild.",
     );
     let record = run::run_after_repair(context, show_progress).await?;
     check_after_run(context, &record, exit_code::of_repair).await

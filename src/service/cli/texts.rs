@@ -162,7 +162,7 @@ fn status_table(inboxes: &[InboxView]) -> String {
     }
     for inbox in inboxes {
         if let Some(progress) = inbox.filter_progress {
-            let _ = writeln!(table, "{}: {progress} so far.", inbox.name);
+            let _ = writeln!(table, "{}: {progress}.", inbox.name);
         }
     }
     let aligned = table.into_inner().unwrap_or_default();

@@ -325,12 +325,15 @@ impl<'a> DueSteps<'a> {
         }
 
         let summary = "the duplicate filter is out of date";
-        let problem = Problem::warning(ProblemKind::Filter, summary).detail(
+        let detail = format!(
             "The duplicate filter saves most inserts from searching older partitions. While it is \
-             out of date, duplicates are still detected, but inserts are slower. Partitions still \
-             expire, with one exception: a partition's retention period starts only when inboxd \
-             has stopped inserts into that partition, and an open transaction can delay that step.",
+             out of date, duplicates are still detected, but inserts are slower, because each one \
+             searches {}. Partitions still expire, with one exception: a partition's retention \
+             period starts only when inboxd has stopped inserts into that partition, and an open \
+             transaction can delay that step.",
+            count(self.inbox.searched_partitions(), "partition")
         );
+        let problem = Problem::warning(ProblemKind::Filter, summary).detail(detail);
         let mut problem = self.with_cause_and_remedy(Phase::Close, problem);
         // During a pause nothing is retried, so the remedy to resume stays.
         if let Some(retry) = self.first_retry()

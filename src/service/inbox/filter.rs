@@ -118,14 +118,20 @@ pub(crate) struct FilterProgress {
     pub(crate) covered_partitions: u32,
     /// The number of closed partitions, which are those that no longer accept new rows.
     pub(crate) closed_partitions: u32,
+    /// The number of partitions that each insert searches until the filter is complete. Empty
+    /// partitions for future days are not counted.
+    pub(crate) searched_partitions: usize,
 }
 
 impl fmt::Display for FilterProgress {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(
             f,
-            "the duplicate filter covers {} of {} closed partitions",
-            self.covered_partitions, self.closed_partitions
+            "the duplicate filter covers {} of {} closed partitions so far, and each insert \
+             searches {}",
+            self.covered_partitions,
+            self.closed_partitions,
+            count(self.searched_partitions, "partition")
         )
     }
 }
@@ -356,7 +362,7 @@ impl FilterPlanner {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::service::fixtures::*;
+    use crate::service::{fixtures::*, inbox::BYPASSED};
 
     const MILLION: i64 = 1_000_000;
 
@@ -446,6 +452,23 @@ mod tests {
             next.is_throttled
         };
         assert_eq!([is_throttled(1), is_throttled(2)], [false, true]);
+    }
+
+    #[test]
+    fn an_insert_searches_the_partitions_that_the_filter_lacks_up_to_the_latest_day_with_rows() {
+        let end_filter_at = |facts: &mut Facts, number| {
+            facts.change_guard(|state| state.filter.as_mut().unwrap().until = day(number));
+        };
+        cases! {
+            given facts = Facts::guarded();
+            check facts.inbox().searched_partitions();
+
+            unchanged() => 1;
+            end_filter_at(&mut facts, 20) => 3;
+            facts.change_guard(|state| state.filter = None) => 5;
+            facts.objects().latest_day = Some(day(24).number()) => 3;
+            facts.objects().latest_day = Some(BYPASSED.into()) => 5;
+        }
     }
 
     #[test]

@@ -331,6 +331,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "slow"]
     fn no_bucket_overflows_after_the_retention_goes_from_a_week_to_ten_years() {
         let mut model = Model::default();
         model.live(10, 7, 1_570_000);

@@ -5,9 +5,9 @@ use std::time::Duration;
 use chrono::{DateTime, Utc};
 
 use super::{
-    Bound, Column, DAY_COLUMN, Day, Defect, Doubled, Filter, FilterProgress, GuardDefect,
+    BYPASSED, Bound, Column, DAY_COLUMN, Day, Defect, Doubled, Filter, FilterProgress, GuardDefect,
     GuardState, Identifier, Key, Loosening, ObjectNames, Owner, Parent, Partition, PartitionBy,
-    Policy, QualifiedName, RemovalRules, ReplicaIdentity, Safeguards, Settings, Stage,
+    Policy, QualifiedName, Range, RemovalRules, ReplicaIdentity, Safeguards, Settings, Stage,
     StoredPolicy, marker,
 };
 
@@ -196,7 +196,10 @@ impl Inbox {
     /// How far the build of the filter has come. `None` if it covers all closed partitions.
     pub(crate) fn filter_progress(&self) -> Option<FilterProgress> {
         let closed_before = self.guard.as_ref()?.closed_before.start();
-        let mut progress = FilterProgress::default();
+        let mut progress = FilterProgress {
+            searched_partitions: self.searched_partitions(),
+            ..FilterProgress::default()
+        };
         for day in self
             .attached()
             .filter(|day| day.range.ends_by(closed_before))
@@ -210,6 +213,35 @@ impl Inbox {
             }
         }
         (progress.covered_partitions < progress.closed_partitions).then_some(progress)
+    }
+
+    /// How many partitions an insert searches if it cannot take the guard's fast path: those that
+    /// the filter does not cover, up to the latest day that has rows.
+    pub(crate) fn searched_partitions(&self) -> usize {
+        let Some(guard) = &self.guard else {
+            return 0;
+        };
+        let parent = &self.parent;
+        let first_open = guard.open.first_open.number();
+        let (filter, last_day) = match parent.objects.as_ref().and_then(|it| it.latest_day) {
+            Some(day) if day == i64::from(BYPASSED) => (None, first_open),
+            day => (self.filter(), day.unwrap_or_default().max(first_open)),
+        };
+        let is_searched = |range: Range| {
+            let first_day = range.from.instant().map(Day::containing);
+            first_day.is_none_or(|day| day.number() <= last_day)
+                && !filter.is_some_and(|filter| filter.covers_all_of(range))
+        };
+
+        // An adopted table may be partitioned, and then each of its own partitions is searched.
+        let leaves = parent.descendants.iter().filter(|it| it.has_messages);
+        let plain = parent.partitions.iter().filter(|it| !it.is_partitioned);
+        let nested = leaves.count().saturating_sub(plain.count());
+        parent
+            .attached()
+            .filter(|day| day.range().is_none_or(is_searched))
+            .map(|day| if day.is_partitioned { nested } else { 1 })
+            .sum()
     }
 
     /// The last day that the default of `inbox_day` chooses. `None` for a UUIDv7 inbox.

@@ -308,7 +308,11 @@ async fn the_filter_shrinks_after_a_large_adopted_table_has_expired() {
     let adopted = "select tableoid::regclass::text from inbox limit 1";
     let adopted: String = scenario.admin.value(adopted).await;
 
+    // Live until the eve of the adopted table's expiry. Its range reaches beyond the adoption.
     live_with_samples(&scenario, 4, 15_000).await;
+    let end = day(&filter(&scenario).await["segments"][0]["until"]);
+    let remaining = (end + TimeDelta::days(3) - today(&scenario)).num_days();
+    live_with_samples(&scenario, remaining.try_into().unwrap(), 15_000).await;
     let large = filter(&scenario).await;
     let buckets_before = &large["buckets"];
     assert_eq!(buckets_before, 4_096, "it is not a day's traffic");
@@ -491,9 +495,10 @@ async fn a_rebuild_detects_duplicates_at_each_step_and_continues_where_it_was_ki
     scenario.admin.execute(terminate).await;
     scenario.admin.wait_for_end_of_inboxd().await;
     drop(gates);
+    // Inserts also search the days up to the future one that has a row.
     assert_eq!(
         status(&scenario).await["inboxes"][0]["filter_progress"],
-        json!({"covered_partitions": 4, "closed_partitions": 8})
+        json!({"covered_partitions": 4, "closed_partitions": 8, "searched_partitions": 8})
     );
 
     let before = scans(&scenario).await;
@@ -541,6 +546,9 @@ async fn a_repair_finishes_all_steps_during_a_pause_and_prints_its_progress() {
     let progress = scenario.ok(&["repair"]).await.stderr;
     let steps = progress.matches("of 8 closed partitions").count();
     assert!(steps > 6, "{progress}");
+    for searched in ["searches 9 partitions", "searches 2 partitions"] {
+        assert!(progress.contains(searched), "{progress}");
+    }
     assert_filter_is_complete(&scenario).await;
     assert_eq!(state(&scenario).await["is_filter_requested"], false);
     let tables = "select count(*) from pg_class where relname ~ '^inbox_filter_[0-9]+$'";
