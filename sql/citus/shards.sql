@@ -6,6 +6,7 @@ with answer as materialized (
         'oid', day,
         'bytes', pg_total_relation_size(oid),
         'rows', greatest(pg_stat_get_live_tuples(oid), reltuples::bigint),
+        'live', pg_stat_get_live_tuples(oid),
         'dead', pg_stat_get_dead_tuples(oid),
         'vacuums', pg_stat_get_vacuum_count(oid) + pg_stat_get_autovacuum_count(oid)
       )), '[]')
@@ -16,8 +17,9 @@ with answer as materialized (
     )
   ))
 )
-select oid, sum(bytes) as bytes, sum(rows) as rows, sum(dead) as dead, sum(vacuums) as vacuums
+select oid, sum(bytes) as bytes, sum(rows) as rows, sum(live) as live, sum(dead) as dead,
+  sum(vacuums) as vacuums
 from answer, json_to_recordset(case when success then result::json end)
-  as shard (oid bigint, bytes bigint, rows bigint, dead bigint, vacuums bigint)
+  as shard (oid bigint, bytes bigint, rows bigint, live bigint, dead bigint, vacuums bigint)
 where (select bool_and(success) from answer)
 group by oid

@@ -107,7 +107,7 @@ begin
     violated      pg_catalog.text;
   begin
     if new.inbox_day not between {closed_before} and {last_accepted_day} then
-      raise 'inbox_day is %, and that day is not open', new.inbox_day
+      raise 'inbox_day is %, but the inbox accepts no new rows for that date', new.inbox_day
         using errcode = 'IX002', hint = 'Leave inbox_day out of the statement.';
     end if;
 
@@ -188,16 +188,20 @@ begin
           get stacked diagnostics violated = constraint_name;
           raise using errcode = sqlstate, constraint = violated,
             -- The message of a violated constraint has only names. Others can quote a value.
-            message = case when sqlstate like '23%' then sqlerrm else 'a row cannot be moved' end,
-            detail = 'The message is a duplicate, and its stored row must move to today.',
-            hint = 'Correct that row. Only a role that may read the whole inbox is shown it.';
+            message = case when sqlstate like '23%' then sqlerrm
+              else 'the stored row of a duplicate message cannot be moved' end,
+            detail = 'The message is a duplicate, so its stored row must move to the partition '
+              'that receives new rows.',
+            hint = 'Correct the stored row. The full error is shown only to a role that may read '
+              'the whole inbox.';
         end;
       end if;
       is_moved := found;
       exit when is_moved;
       -- Another transaction has changed or deleted the row meanwhile.
       if attempt = 10 then
-        raise serialization_failure using message = 'the row of a duplicate could not be moved';
+        raise serialization_failure using hint = 'Retry the transaction.',
+          message = 'other transactions keep changing the stored row of this duplicate message';
       end if;
     end loop;
 
@@ -210,7 +214,8 @@ begin
       -- Refuse a snapshot from before the adoption. It can miss rows of the adopted table, and a
       -- trial insert cannot find them if that table was partitioned and so has no unique key.
       if known is null and not exists (select from pg_class where oid = {name}::regclass) then
-        raise serialization_failure using message = 'the snapshot is older than the inbox';
+        raise serialization_failure using hint = 'Retry the transaction.',
+          message = 'the table was converted into an inbox after this transaction began';
       end if;
       -- A table rewrite, as by `alter table`, hides a partition's rows from older snapshots, so a
       -- duplicate would look new. Such a snapshot still sees the old relfilenode in pg_class.
@@ -219,7 +224,8 @@ begin
           select from pg_partition_tree({name}::regclass) join pg_class on oid = relid
           where relfilenode <> pg_relation_filenode(oid)
         ) then
-          raise serialization_failure using message = 'the inbox was rewritten after the snapshot';
+          raise serialization_failure using hint = 'Retry the transaction.',
+            message = 'a partition of the inbox was rewritten after this transaction began';
         end if;
       end if;
       foreach day in array array[{days}]::date[] loop

@@ -13,8 +13,8 @@ begin
   elsif current_query() is null and current_setting('session_replication_role') = 'replica' then
     return new;  -- logical replication is applying this update, and an error would stop it
   elsif tg_name = 'inboxd_key' then
-    raise 'the key of a message cannot be updated'
-      using errcode = 'IX003', hint = 'Delete the row, and insert it with the new key.';
+    raise 'the message key cannot be updated'
+      using errcode = 'IX003', hint = 'Delete the row, and insert a new one with the new key.';
   elsif new.inbox_day is distinct from old.inbox_day then
     raise 'inbox_day cannot be updated'
       using errcode = 'IX003', hint = 'Leave inbox_day out of the statement.';

@@ -72,9 +72,11 @@ begin
       );
     end if;
     if is_wrong then
-      raise '% is partitioned, so a ctid alone addresses a row in each day', tg_relid::regclass
-        using errcode = 'IX006', hint = format('Use the key, or write: where (tableoid, ctid) in '
-          '(select tableoid, ctid from %s where ...)', tg_relid::regclass);
+      raise '% is partitioned, so the same ctid can match a row in each partition',
+        tg_relid::regclass
+        using errcode = 'IX006', hint = format('Select the rows by their message key, or write: '
+          'where (tableoid, ctid) in (select tableoid, ctid from %s where ...)',
+          tg_relid::regclass);
     end if;
     perform set_config('search_path', callers_path, true);
     return null;

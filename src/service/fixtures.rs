@@ -8,17 +8,18 @@ use std::{fmt::Display, time::Duration};
 
 use chrono::{DateTime, TimeDelta, Utc};
 use serde_json::json;
-use sha2::{Digest, Sha256};
 use uuid::Uuid;
 
 use super::{
     inbox::*,
-    inspect::{self, Candidates, Discovered, Remembered},
+    inspect::{self, Candidates, Discovered, FixedFunction, Remembered},
     plan::{self, Conditions, Step},
 };
 
 pub(crate) const HOUR: Duration = Duration::from_secs(3600);
 pub(crate) const DAY: Duration = Duration::from_secs(24 * 3600);
+
+const GUARD_CHECKSUM: &str = "0123abcd volatile definer";
 
 /// A table of cases, `change => expected result;`. Each case starts from a new given value.
 macro_rules! cases {
@@ -69,13 +70,9 @@ impl Facts {
         objects.latest_day = Some(day(22).number());
         objects.relations = vec![sequence(), filter_table()];
         objects.functions.extend([
-            function("guard", "the guard's checksum", "volatile definer"),
-            function("day", "", "stable"),
-            function(
-                "keep_key",
-                &inspect::body_checksum(inspect::KEEP_KEY),
-                "volatile",
-            ),
+            function("guard", GUARD_CHECKSUM),
+            function("day", &inspect::day_checksum(OpenDays::default())),
+            fixed_function(FixedFunction::KeepKey),
         ]);
         facts.function("day").all_may_execute = true;
         facts.function("day").others_may_execute = true;
@@ -264,13 +261,13 @@ impl Facts {
 
     /// Writes the state into the guard's comment, and gives the day function a matching checksum.
     fn store_guard(&mut self, state: &GuardState) {
-        let body = format!(
-            "RETURN LEAST(GREATEST(((statement_timestamp() AT TIME ZONE 'UTC'::text))::date, \
-             '{}'::date), '{}'::date)",
-            state.open.first_open, state.open.last_day
-        );
-        self.function("day").checksum = hex::encode(Sha256::digest(body));
-        self.function("guard").comment = Some(marker::encode(state));
+        let checksum = inspect::day_checksum(state.open);
+        self.function("day").checksum = function("day", &checksum).checksum;
+        let state = GuardState {
+            day_checksum: Some(checksum),
+            ..state.clone()
+        };
+        self.function("guard").comment = Some(marker::encode(&state));
     }
 
     pub(crate) fn detach(&mut self, number: u32) {
@@ -495,20 +492,28 @@ fn filter_table() -> Relation {
 }
 
 fn objects_of_every_inbox() -> OwnObjects {
-    let check_ctid = inspect::body_checksum(inspect::CHECK_CTID);
-    let note_change = inspect::body_checksum(inspect::NOTE_CHANGE);
-    let as_owner = "volatile definer search_path=pg_catalog, pg_temp";
     OwnObjects {
         names: names(),
         functions: vec![
-            function("check_ctid", &check_ctid, "volatile"),
-            function("note_change", &note_change, as_owner),
+            fixed_function(FixedFunction::CheckCtid),
+            fixed_function(FixedFunction::NoteChange),
         ],
         ..OwnObjects::default()
     }
 }
 
-fn function(suffix: &str, checksum: &str, attributes: &str) -> Function {
+fn fixed_function(fixed: FixedFunction) -> Function {
+    let installed = fixed.marker();
+    Function {
+        name: fixed.name(&names()),
+        comment: Some(marker::encode(&installed)),
+        ..function("", &installed.checksum)
+    }
+}
+
+/// A function whose body and attributes match a stored checksum.
+fn function(suffix: &str, stored_checksum: &str) -> Function {
+    let (checksum, attributes) = stored_checksum.split_once(' ').unwrap();
     Function {
         name: ours(suffix),
         owner: id("owner"),
@@ -531,7 +536,7 @@ fn guard_state(partitions: &[Relation]) -> GuardState {
     };
     GuardState {
         signature: "public.inbox (message_id) of (pg_catalog.uuid) in days, format 1".into(),
-        checksum: "the guard's checksum".into(),
+        checksum: GUARD_CHECKSUM.into(),
         open: OpenDays {
             first_open: day(22),
             last_day: day(24),

@@ -11,7 +11,7 @@ use super::{
     print::{print_json_error, print_note},
     signals,
 };
-use crate::service::config::redact;
+use crate::service::{config::redact, postgres::wait_for_connections_to_end};
 
 /// Runs the program with the arguments of this process.
 #[must_use]
@@ -33,6 +33,7 @@ fn execute(arguments: &Arguments) -> Result<u8> {
         let stop = signals::stop_on_signal()?;
         dispatch::execute(arguments, &stop).await
     });
+    runtime.block_on(wait_for_connections_to_end());
     // Exit without waiting for blocking tasks: a hanging DNS lookup cannot be cancelled.
     runtime.shutdown_background();
     result

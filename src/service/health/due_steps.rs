@@ -59,7 +59,8 @@ impl<'a> DueSteps<'a> {
             self.missing_partitions_problem()
                 .or_else(|| self.removed_today_problem())
                 .or_else(|| self.unopened_days_problem()),
-            self.failed_configuration_problem(),
+            self.failed_configuration_problem()
+                .or_else(|| self.failed_upgrade_problem()),
             self.postponed_removals_problem()
                 .or_else(|| self.blocked_removal_problem())
                 .or_else(|| self.blocked_filter_removal_problem()),
@@ -231,6 +232,17 @@ impl<'a> DueSteps<'a> {
                  the error.",
             );
         Some(problem)
+    }
+
+    /// Warns if the last run could not replace the functions of an older revision.
+    fn failed_upgrade_problem(&self) -> Option<Problem> {
+        if !self.has_failed(Phase::Upgrade) {
+            return None;
+        }
+        let summary = "the inbox's functions cannot be upgraded";
+        let problem = Problem::warning(ProblemKind::Configuration, summary)
+            .detail("The functions of the earlier version of inboxd stay in use.");
+        Some(self.with_cause_and_remedy(Phase::Upgrade, problem))
     }
 
     /// Returns why the last run could not store its settings. The planner never sees settings, so

@@ -1,6 +1,7 @@
 //! Health checks of the inboxes. The CLI, web page, API and metrics all show the same result.
 
 pub(crate) mod check;
+mod commits;
 pub(crate) mod connections;
 mod doubled;
 mod due_steps;

@@ -9,9 +9,11 @@ use std::{
 };
 
 use chrono::{DateTime, Utc};
+use tokio::time::sleep;
 
 use super::{
     Problem, Status,
+    commits::Commits,
     test_schedule::{Activity, TestSchedule},
 };
 use crate::service::{
@@ -19,17 +21,26 @@ use crate::service::{
     inbox::{Identifier, Inbox, QualifiedName},
     postgres::{
         Session,
-        catalog::statistics::StatisticsByTable,
+        catalog::statistics::{self, Refresh, StatisticsByTable},
         citus,
         test_insert::{TestOutcome, may_test, test_disk, test_insert},
     },
     run::Observation,
 };
 
+/// Before a failed test is reported as failing, the check watches this long for a new message.
+/// PostgreSQL counts the commits of a busy session about once a second.
+const WATCH_TIME: Duration = Duration::from_secs(3);
+
+const WATCH_INTERVAL: Duration = Duration::from_millis(250);
+
 /// What the test of an inbox has found.
 #[derive(Clone)]
 pub(super) enum Failure {
+    /// A duplicate was accepted, or a shard cannot be reached. No other message disproves that.
     Inserts(Error),
+    /// The test has failed, which means that inserts fail unless messages keep being committed.
+    Test(Error, Commits),
     /// New messages are accepted, but redeliveries of some stored messages fail.
     Redeliveries(Error),
 }
@@ -84,10 +95,59 @@ impl TestInserts {
             if start.elapsed() >= self.budget {
                 break;
             }
-            let result = self.test_inbox(session, inbox, observation.now).await;
-            self.record(inbox.name(), activity, result)?;
+            let now = observation.now;
+            match citus::reach_all_shards(session, &inbox.parent, now).await {
+                Ok(()) => {
+                    let result = self.test_inbox(session, inbox, now).await;
+                    self.record(inbox.name(), activity, result)?;
+                }
+                Err(error) if error.kind == ErrorKind::Unreachable => return Err(error),
+                Err(error) => self.record_failure(inbox.name(), Failure::Inserts(error)),
+            }
+        }
+        self.watch_commits(session, observation).await
+    }
+
+    /// Finds out whether messages are being committed to the inboxes whose test has failed.
+    async fn watch_commits(
+        &mut self,
+        session: &mut Session,
+        observation: &Observation,
+    ) -> Result<()> {
+        let mut inboxes = Vec::new();
+        for inbox in &observation.inboxes {
+            if self.commits_of(inbox).is_some() {
+                inboxes.push(inbox.clone());
+            }
+        }
+
+        let now = observation.now;
+        let start = Instant::now();
+        let mut counters = StatisticsByTable::new();
+        while !inboxes.is_empty() {
+            statistics::update(session, &mut counters, &inboxes, now, Refresh::Everything).await?;
+            let is_time_over = start.elapsed() >= WATCH_TIME;
+            inboxes.retain(|inbox| {
+                self.commits_of(inbox).is_some_and(|commits| {
+                    commits.note(committed_rows(inbox, &counters), now);
+                    if is_time_over {
+                        commits.conclude();
+                    }
+                    commits.is_undecided()
+                })
+            });
+            if !inboxes.is_empty() {
+                sleep(WATCH_INTERVAL).await;
+            }
         }
         Ok(())
+    }
+
+    fn commits_of(&mut self, inbox: &Inbox) -> Option<&mut Commits> {
+        match self.failed.get_mut(inbox.name())? {
+            Failure::Test(_, commits) => Some(commits),
+            Failure::Inserts(_) | Failure::Redeliveries(_) => None,
+        }
     }
 
     /// Ends the schedules that are due, and forgets the results of all other inboxes than these. An
@@ -106,29 +166,34 @@ impl TestInserts {
         self.tested_tablespaces.clear();
     }
 
-    /// Checks that the inbox's shards can be reached. If a test is due, also checks for free disk
-    /// space, and sends a test insert if this session may.
+    /// If a test is due, checks for free disk space, and sends a test insert if this session may.
     async fn test_inbox(
         &mut self,
         session: &mut Session,
         inbox: &Inbox,
         now: DateTime<Utc>,
     ) -> Result<TestOutcome> {
-        citus::reach_all_shards(session, &inbox.parent, now).await?;
         if self.schedules.contains_key(inbox.name()) {
             return Ok(TestOutcome::Skipped);
         }
 
         let tablespace = &inbox.parent.tablespace;
+        let mut disk = Ok(());
         if !self.tested_tablespaces.contains(tablespace) {
-            test_disk(session, tablespace.as_ref()).await?;
+            disk = test_disk(session, tablespace.as_ref()).await;
+        }
+        if disk.is_ok() {
             self.tested_tablespaces.insert(tablespace.clone());
         }
 
         if !may_test(session, inbox) {
-            return Ok(TestOutcome::Passed);
+            return disk.and(Ok(TestOutcome::Passed));
         }
-        test_insert(session, inbox, now).await
+        // The disk may be full only for temporary files, which must not hide an accepted duplicate.
+        match test_insert(session, inbox, now).await {
+            Err(error) if error.kind == ErrorKind::AcceptedTwice => Err(error),
+            result => disk.and(result),
+        }
     }
 
     /// Stores the result of a test. Fails if the database is unreachable.
@@ -152,12 +217,24 @@ impl TestInserts {
                     .insert(name.clone(), Failure::Redeliveries(error));
             }
             Err(error) if error.kind == ErrorKind::Unreachable => return Err(error),
+            Err(error) if error.kind == ErrorKind::AcceptedTwice => {
+                self.record_failure(name, Failure::Inserts(error));
+            }
             Err(error) => {
-                self.schedules.remove(name);
-                self.failed.insert(name.clone(), Failure::Inserts(error));
+                let commits = match self.failed.remove(name) {
+                    Some(Failure::Test(_, commits)) => commits,
+                    Some(_) | None => Commits::new(activity.at),
+                };
+                self.record_failure(name, Failure::Test(error, commits));
             }
         }
         Ok(())
+    }
+
+    /// Stores a failure, and makes the test due in the next check.
+    fn record_failure(&mut self, name: &QualifiedName, failure: Failure) {
+        self.schedules.remove(name);
+        self.failed.insert(name.clone(), failure);
     }
 }
 
@@ -166,10 +243,17 @@ fn activity_of(
     observation: &Observation,
     statistics: &StatisticsByTable,
 ) -> Activity {
-    let partitions = inbox.attached().filter_map(|day| statistics.get(&day.oid));
     Activity {
         at: observation.now,
-        rows: partitions.map(|partition| partition.live).sum(),
+        rows: committed_rows(inbox, statistics).unwrap_or_default(),
         rollbacks: observation.server.rollbacks,
     }
+}
+
+/// The rows of the inbox by PostgreSQL's statistics. `None` if they lack all of its partitions.
+fn committed_rows(inbox: &Inbox, statistics: &StatisticsByTable) -> Option<i64> {
+    let partitions = inbox.attached().filter_map(|day| statistics.get(&day.oid));
+    partitions
+        .map(|partition| partition.live)
+        .reduce(i64::saturating_add)
 }

@@ -33,8 +33,8 @@ pub(super) struct Evidence {
 /// Failing, because inserts fail or messages can be lost or processed twice:
 /// 1. The table is not a usable inbox, or has a defect that breaks inserts or deduplication.
 /// 2. The inbox has no partition for the current time.
-/// 3. Inserts wait for a lock, consumers wait and nothing commits, the server is read-only, its
-///    disk is full, or a test insert has failed.
+/// 3. Inserts wait for a lock, consumers wait and nothing commits, the server is read-only, a
+///    duplicate was accepted, or a test of the inbox or its disk fails and no message is committed.
 /// 4. A partition of today or earlier is lost or detached, and nobody has acknowledged that.
 ///
 /// Warnings:
@@ -50,6 +50,7 @@ pub(super) struct Evidence {
 /// 8. An exposure has doubled messages or their count has failed, until that is acknowledged.
 /// 9. The server is short of connections.
 /// 10. A partition is overdue for removal, and no other problem explains why.
+/// 11. A test of the inbox or its disk fails, but messages keep being committed.
 pub(super) fn judge(evidence: &Evidence, inboxd: &Command) -> Vec<Problem> {
     let observation = &evidence.observation;
     let mut problems = Vec::new();
@@ -97,7 +98,12 @@ fn problems_of_inbox(inbox: &Inbox, evidence: &Evidence, inboxd: &Command) -> Ve
     problems.extend(read_only_problem(observation, &problems));
     if let Some(failure) = evidence.failed_inserts.get(inbox.name()) {
         problems.push(match failure {
-            Failure::Inserts(error) => failed_insert_problem(inbox, error, inboxd),
+            Failure::Test(error, commits) if commits.are_arriving() => {
+                failed_test_problem(inbox, error)
+            }
+            Failure::Inserts(error) | Failure::Test(error, _) => {
+                failed_insert_problem(inbox, error, inboxd)
+            }
             Failure::Redeliveries(error) => failed_redelivery_problem(error),
         });
     }
@@ -187,10 +193,9 @@ fn failed_insert_problem(inbox: &Inbox, error: &Error, inboxd: &Command) -> Prob
             .remedy(format!("Run {repair}."));
     }
 
-    // A process that may not send test inserts never ends a `TestInsert` problem. It does check
-    // the disk and Citus shards, so their failures need another kind.
+    let kind = kind_of_failed_test(inbox, error);
     if error.is_disk_full() {
-        return Problem::failing(ProblemKind::Insert, "the disk is full")
+        return Problem::failing(kind, "the disk is full")
             .detail(
                 "Every insert that needs more disk space fails. inboxd's test of the inbox failed \
                  with this error:",
@@ -201,15 +206,50 @@ fn failed_insert_problem(inbox: &Inbox, error: &Error, inboxd: &Command) -> Prob
                  partitions immediately, see \"When the disk is full\" in docs/operations.md.",
             );
     }
-    let kind = if inbox.parent.is_distributed() {
-        ProblemKind::Insert
-    } else {
-        ProblemKind::TestInsert
-    };
     Problem::failing(kind, "inserts fail")
         .detail("inboxd's test of the inbox failed with this error:")
         .caused_by(error)
         .remedy("Fix the cause of the error.")
+}
+
+/// The warning for a test that fails although consumers keep committing messages.
+fn failed_test_problem(inbox: &Inbox, error: &Error) -> Problem {
+    let kind = kind_of_failed_test(inbox, error);
+    if error.is_disk_full() {
+        return Problem::warning(
+            kind,
+            "a disk is full, but messages are still being committed",
+        )
+        .detail(
+            "The full disk may hold only temporary files, which a build of the duplicate \
+                 filter needs. inboxd's test of the inbox failed with this error:",
+        )
+        .caused_by(error)
+        .remedy("Free space on the disk, or enlarge it.");
+    }
+    Problem::warning(
+        kind,
+        "the test insert fails, but messages are still being committed",
+    )
+    .detail(
+        "The error may affect only inboxd's own session, or only some messages. While it \
+             lasts, the test cannot confirm that duplicates are detected:",
+    )
+    .caused_by(error)
+    .remedy(
+        "Fix the cause of the error. If a trigger needs a setting that your consumers provide, \
+             give inboxd's role a value for it with `alter role`.",
+    )
+}
+
+/// A process that may not send test inserts never ends a `TestInsert` problem. It does check the
+/// disk and Citus shards, so their failures need another kind.
+fn kind_of_failed_test(inbox: &Inbox, error: &Error) -> ProblemKind {
+    if error.is_disk_full() || inbox.parent.is_distributed() {
+        ProblemKind::Insert
+    } else {
+        ProblemKind::TestInsert
+    }
 }
 
 fn failed_redelivery_problem(error: &Error) -> Problem {

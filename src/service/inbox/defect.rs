@@ -12,7 +12,7 @@ pub(crate) enum Defect {
     NoTable,
     #[error("the table is not an inbox")]
     NotManaged,
-    #[error("the guard trigger was installed by a newer version of inboxd")]
+    #[error("the inbox's functions were installed by a newer version of inboxd")]
     NewerVersion,
     #[error("the table is not partitioned by {0}")]
     OtherPartitionKey(PartitionBy),

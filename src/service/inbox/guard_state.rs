@@ -22,8 +22,14 @@ pub(crate) struct GuardState {
     pub(crate) version: u32,
     /// The table's name, key columns and key types at installation, to detect a later change.
     pub(crate) signature: String,
-    /// The checksum of the guard function's body at installation, to detect edits by hand.
+    /// The [`marker::REVISION`] of the guard's two functions. It is 0 up to version 0.6.
+    #[serde(default)]
+    pub(crate) revision: u32,
+    /// The checksum of the guard function as it was installed, to detect edits by hand.
     pub(crate) checksum: String,
+    /// The same for the default of `inbox_day`. `None` up to version 0.6.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) day_checksum: Option<String>,
     /// The seed for hashing message keys, for advisory locks and the filter. It differs per inbox.
     pub(crate) seed: i64,
     /// The first and the last day that the default of `inbox_day` can return.
@@ -51,6 +57,7 @@ impl GuardState {
     pub(crate) fn new(seed: i64, day: Day) -> Self {
         Self {
             version: marker::VERSION,
+            revision: marker::REVISION,
             seed,
             open: OpenDays::only(day),
             closed_before: day,

@@ -14,8 +14,13 @@ use super::Day;
 pub(crate) const MARKER: &str = "Managed by inboxd";
 
 /// The format version of the stored policy and guard state. Both must state it. Version 2
-/// divides the filter into segments, which a program of version 1 would lose.
-pub(crate) const VERSION: u32 = 2;
+/// divides the filter into segments, which a program of version 1 would lose. Version 3 adds the
+/// [`REVISION`], without which a program would take newer functions for damaged ones.
+pub(crate) const VERSION: u32 = 3;
+
+/// The revision of the functions that inboxd installs for an inbox. Raise it whenever their SQL
+/// changes. A run replaces the functions of an older revision, and refuses those of a newer one.
+pub(crate) const REVISION: u32 = 1;
 
 /// Formats state as one line of an SQL comment: `Managed by inboxd: {JSON}`.
 pub(crate) fn encode(state: &impl Serialize) -> String {
@@ -38,12 +43,13 @@ pub(crate) fn has_state(comment: &str) -> bool {
 
 /// Whether the JSON in an SQL comment was written by a newer version of inboxd.
 pub(crate) fn is_newer(comment: &str) -> bool {
-    stored_version(comment).is_some_and(|version| version > u64::from(VERSION))
-}
-
-fn stored_version(comment: &str) -> Option<u64> {
-    let state: Value = serde_json::from_str(find_state_json(comment)?).ok()?;
-    state["version"].as_u64()
+    let state: Option<Value> =
+        find_state_json(comment).and_then(|json| serde_json::from_str(json).ok());
+    let Some(state) = state else {
+        return false;
+    };
+    let exceeds = |field: &str, ours: u32| state[field].as_u64() > Some(ours.into());
+    exceeds("version", VERSION) || exceeds("revision", REVISION)
 }
 
 /// The text after `Managed by inboxd:`, from the first line that starts with it.
@@ -60,6 +66,15 @@ pub(crate) fn users_lines(comment: Option<&str>) -> Vec<&str> {
         .lines()
         .filter(|line| !line.starts_with(MARKER))
         .collect()
+}
+
+/// The comment of a function, which records how inboxd has installed it. For the guard's two
+/// functions, the guard's state records this.
+#[derive(Debug, Clone, PartialEq, Eq, Deserialize, Serialize)]
+pub(crate) struct FunctionMarker {
+    pub(crate) revision: u32,
+    /// See `inspect/functions.rs`.
+    pub(crate) checksum: String,
 }
 
 /// The comment of a partition that inboxd has created or adopted. The guard's sequence and filter

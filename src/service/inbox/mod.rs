@@ -33,7 +33,7 @@ pub(crate) use self::{
     guard_state::{BYPASSED, GuardState, OpenDays},
     inbox::Inbox,
     key::Key,
-    marker::{MARKER, PartitionMarker},
+    marker::{FunctionMarker, MARKER, PartitionMarker},
     object_names::ObjectNames,
     partition::{Allowance, DetachedBy, Expiry, Partition, PartitionRow, Stage},
     policy::{InvalidSetting, OnExpiry, PartitionBy, Policy},

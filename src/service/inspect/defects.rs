@@ -3,20 +3,20 @@
 
 use std::collections::BTreeSet;
 
-use super::{adjustments, consumer_access, guard_defects};
+use super::{FixedFunction, adjustments, consumer_access, guard_defects};
 use crate::service::inbox::{
     Defect, GuardState, Key, Parent, PartitionBy, QualifiedName, Relation, StoredPolicy,
     TableObject, Trigger, marker,
 };
 
 /// Checks that a table is partitioned and keyed as an inbox must be, and returns its key. If
-/// `wanted` is `None`, either kind of partitioning is accepted. A table whose guard was installed
-/// by a newer inboxd is refused too.
+/// `wanted` is `None`, either kind of partitioning is accepted. A table with a function that was
+/// installed by a newer inboxd is refused too.
 pub(crate) fn check_layout(table: &Parent, wanted: Option<PartitionBy>) -> Result<Key, Defect> {
-    let guard_comment = table
-        .guard_function()
-        .and_then(|guard| guard.comment.as_deref());
-    if guard_comment.is_some_and(marker::is_newer) {
+    let mut comments = table
+        .functions()
+        .filter_map(|function| function.comment.as_deref());
+    if comments.any(marker::is_newer) {
         return Err(Defect::NewerVersion);
     }
 
@@ -149,7 +149,7 @@ fn missing_change_trigger(table: &Parent) -> Option<Defect> {
         .filter(|day| day.is_marked() && !table.has_change_trigger(day))
         .map(|day| day.name.clone())
         .collect();
-    if days.is_empty() && guard_defects::has_intact_change_function(table) {
+    if days.is_empty() && FixedFunction::NoteChange.is_intact(table) {
         return None;
     }
     Some(Defect::MissingChangeTrigger(days))
@@ -411,7 +411,7 @@ mod tests {
 
     #[test]
     fn a_table_that_is_not_partitioned_and_keyed_as_an_inbox_is_unfit() {
-        let newer = r#"Managed by inboxd: {"version": 3}"#;
+        let newer = r#"Managed by inboxd: {"version": 1000}"#;
         cases! {
             given facts = Facts::guarded();
             check check_layout(&facts.table, None).err();

@@ -9,7 +9,7 @@ use uuid::Uuid;
 use super::{check_layout, consumer_access, defects, partitions};
 use crate::service::inbox::{
     Defect, Doubled, Inbox, Parent, PartitionRow, Policy, Publication, QualifiedName, Relation,
-    Safeguards, Scope, Stage, StoredPolicy,
+    Safeguards, Scope, Stage, StoredPolicy, marker,
 };
 
 /// The catalog facts about all tables that are inboxes, or are expected to be.
@@ -225,6 +225,7 @@ fn assemble_inbox(
     if stored.key.is_empty() {
         stored.other_keys = key.count_other_keys(&table);
     }
+    stored.version = marker::VERSION;
     stored.key = key.names();
     stored.logins = consumer_access::choose_logins(&table, &stored);
 
@@ -362,8 +363,8 @@ mod tests {
             facts.table.policy_comment = None => Some(DAY);
             facts.table.policy_comment = Some("The day of the insert".into()) => Some(DAY);
             { facts.table.policy_comment = None; facts.copy = None } => None;
-            edit_policy(&mut facts, r#""version":2"#, r#""version":3"#) => None;
-            edit_policy(&mut facts, r#","version":2"#, "") => None;
+            edit_policy(&mut facts, r#""version":3"#, r#""version":4"#) => None;
+            edit_policy(&mut facts, r#","version":3"#, "") => None;
             edit_policy(&mut facts, r#""ahead""#, r#""unknown":1,"ahead""#) => None;
             edit_policy(&mut facts, "3days", "3s") => None;
             edit_policy(&mut facts, "{", "") => None;

@@ -1,18 +1,13 @@
 //! Checks the guard's triggers, functions, sequence and filter. A run repairs any difference.
 
-use sha2::{Digest, Sha256};
-
+use super::{FixedFunction, functions};
 use crate::service::{
     format,
     inbox::{
-        BYPASSED, Filter, GuardDefect, GuardState, Key, ObjectNames, OpenDays, OwnObjects, Parent,
-        PartitionMarker, QualifiedName, Relation, Trigger,
+        BYPASSED, Filter, GuardDefect, GuardState, Key, ObjectNames, OwnObjects, Parent,
+        PartitionMarker, Relation, Trigger,
     },
 };
-
-pub(crate) const CHECK_CTID: &str = include_str!("../../../sql/partitions/check_ctid.sql");
-pub(crate) const KEEP_KEY: &str = include_str!("../../../sql/guard/keep_key.sql");
-pub(crate) const NOTE_CHANGE: &str = include_str!("../../../sql/partitions/note_change.sql");
 
 /// The name and type of each column of a filter table.
 pub(crate) const FILTER_COLUMNS: [(&str, &str); 3] = [
@@ -20,12 +15,6 @@ pub(crate) const FILTER_COLUMNS: [(&str, &str); 3] = [
     ("fingerprints", "bytea"),
     ("number", "integer"),
 ];
-
-// The expected attributes of inboxd's functions, in the format of `Function::attributes`.
-const PLAIN_ATTRIBUTES: &str = "volatile";
-const DAY_ATTRIBUTES: &str = "stable";
-const GUARD_ATTRIBUTES: &str = "volatile definer";
-const NOTE_CHANGE_ATTRIBUTES: &str = "volatile definer search_path=pg_catalog, pg_temp";
 
 /// Lists the guard's defects, for a table that is partitioned by `inbox_day`.
 pub(super) fn find(table: &Parent, key: &Key) -> Vec<GuardDefect> {
@@ -46,11 +35,10 @@ pub(super) fn find(table: &Parent, key: &Key) -> Vec<GuardDefect> {
     if table.default_function() != Some(names.day_function()) {
         defects.push(GuardDefect::Default);
     }
-    if !has_intact_function(objects, &names.guard(), &state.checksum, GUARD_ATTRIBUTES) {
+    if !functions::has_intact_guard(objects, &state) {
         defects.push(GuardDefect::Function(names.guard()));
     }
-    let checksum = day_checksum(state.open);
-    if !has_intact_function(objects, &names.day_function(), &checksum, DAY_ATTRIBUTES) {
+    if !functions::has_intact_day_function(objects, &state) {
         defects.push(GuardDefect::Function(names.day_function()));
     }
     if state.signature != guard_signature(table, key, &names.prefix.schema) {
@@ -73,23 +61,10 @@ pub(super) fn find(table: &Parent, key: &Key) -> Vec<GuardDefect> {
     if is_bypassed(objects, &state) {
         defects.push(GuardDefect::Bypassed);
     }
-    let checksum = body_checksum(KEEP_KEY);
-    if !has_intact_function(objects, &names.keep_key(), &checksum, PLAIN_ATTRIBUTES) {
+    if !FixedFunction::KeepKey.is_intact(table) {
         defects.push(GuardDefect::Function(names.keep_key()));
     }
     defects
-}
-
-/// Whether the function exists, with the expected body and attributes.
-fn has_intact_function(
-    objects: &OwnObjects,
-    name: &QualifiedName,
-    checksum: &str,
-    attributes: &str,
-) -> bool {
-    objects
-        .function(name)
-        .is_some_and(|function| function.checksum == checksum && function.attributes == attributes)
 }
 
 /// Whether the guard's triggers are as inboxd creates them, on the parent and on all partitions.
@@ -179,39 +154,16 @@ fn is_bypassed(objects: &OwnObjects, state: &GuardState) -> bool {
     state.filter.is_some() && objects.latest_day == Some(BYPASSED.into())
 }
 
-/// Whether the function that records a truncated partition is intact.
-pub(super) fn has_intact_change_function(table: &Parent) -> bool {
-    let Some(objects) = &table.objects else {
-        return false;
-    };
-    let name = objects.names.note_change();
-    let checksum = body_checksum(NOTE_CHANGE);
-    has_intact_function(objects, &name, &checksum, NOTE_CHANGE_ATTRIBUTES)
-}
-
 /// Whether the triggers that refuse a statement by `ctid` alone, and their function, are intact.
 pub(super) fn has_intact_ctid_check(table: &Parent) -> bool {
     let Some(objects) = &table.objects else {
         return false;
     };
-    let name = objects.names.check_ctid();
     let has_triggers = Trigger::of_ctid_check(&objects.names)
         .iter()
         .all(|trigger| table.triggers.contains(trigger));
 
-    has_triggers
-        && has_intact_function(objects, &name, &body_checksum(CHECK_CTID), PLAIN_ATTRIBUTES)
-}
-
-/// Whether the function behind the default of `inbox_day` has another body than the guard's state
-/// implies. `false` if the function or the state is missing.
-pub(crate) fn has_other_day_function(table: &Parent) -> bool {
-    let (Some(objects), Some(state)) = (&table.objects, table.guard_state()) else {
-        return false;
-    };
-    objects
-        .function(&objects.names.day_function())
-        .is_some_and(|function| function.checksum != day_checksum(state.open))
+    has_triggers && FixedFunction::CheckCtid.is_intact(table)
 }
 
 /// Raise this whenever the guard hashes keys or chooses their buckets differently. A filter in
@@ -227,24 +179,6 @@ pub(crate) fn guard_signature(table: &Parent, key: &Key, schema: &str) -> String
         "{} {key} of {types} in {schema}, format {FILTER_FORMAT}",
         table.name
     )
-}
-
-/// The SHA-256 of the last function body in an SQL script. The script must end with its `$tag$`.
-pub(crate) fn body_checksum(script: &str) -> String {
-    let closing_tag = script.lines().last().unwrap_or_default();
-    // The body is the text between the last two tags.
-    let body = script.rsplit(closing_tag).nth(1).unwrap_or_default();
-    hex::encode(Sha256::digest(body))
-}
-
-/// The expected checksum of the `inbox_day` default function, in the form that PostgreSQL prints.
-fn day_checksum(open: OpenDays) -> String {
-    let body = format!(
-        "RETURN LEAST(GREATEST(((statement_timestamp() AT TIME ZONE 'UTC'::text))::date, \
-         '{}'::date), '{}'::date)",
-        open.first_open, open.last_day
-    );
-    hex::encode(Sha256::digest(body))
 }
 
 #[cfg(test)]
@@ -267,7 +201,7 @@ mod tests {
     #[test]
     fn a_guard_whose_state_cannot_be_read_is_installed_again() {
         let comment = Facts::guarded().function("guard").comment.clone().unwrap();
-        let without_version = comment.replace(r#","version":2"#, "");
+        let without_version = comment.replace(r#","version":3"#, "");
         cases! {
             given facts = Facts::guarded();
             check defects(&facts);
@@ -361,23 +295,5 @@ mod tests {
             // Builds have failed until all partitions that the filter knew had expired.
             facts.table.partitions = vec![partition(17), partition(30)] => [UnknownRows];
         }
-    }
-
-    #[test]
-    fn a_default_that_does_not_match_the_state_is_noticed() {
-        cases! {
-            given facts = Facts::guarded();
-            check has_other_day_function(&facts.table);
-
-            unchanged() => false;
-            facts.function("day").checksum.clear() => true;
-            facts.table.objects = None => false;
-        }
-    }
-
-    #[test]
-    fn the_checksum_covers_only_the_last_body_of_a_script() {
-        let script = "create function a() as $f$ one $f$;\ncreate function b() as $f$ two\n$f$";
-        assert_eq!(body_checksum(script), hex::encode(Sha256::digest(" two\n")));
     }
 }

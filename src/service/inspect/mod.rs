@@ -4,6 +4,7 @@
 mod consumer_access;
 mod defects;
 mod discovery;
+mod functions;
 mod guard_defects;
 mod object_privileges;
 mod partitions;
@@ -13,10 +14,11 @@ mod subscribers;
 pub(crate) use self::{
     defects::{check_layout, trigger_and_rule_defects},
     discovery::{Candidates, Discovered, Remembered, UnusableTable, discover},
-    guard_defects::{
-        CHECK_CTID, FILTER_COLUMNS, KEEP_KEY, NOTE_CHANGE, body_checksum, guard_signature,
-        has_other_day_function,
+    functions::{
+        FixedFunction, day_checksum, guard_checksum, has_other_day_function, has_outdated_guard,
+        outdated_functions,
     },
+    guard_defects::{FILTER_COLUMNS, guard_signature},
     object_privileges::{functions_with_wrong_privileges, relations_with_wrong_privileges},
     properties::adjustments,
     subscribers::{SubscriberRisk, publications_of, risky_publications},

@@ -88,7 +88,8 @@ fn simulate_action(action: &Action, inbox: &mut Inbox, now: DateTime<Utc>) {
         }
 
         // `assume_repaired` covers these.
-        Action::Freeze(_)
+        Action::Upgrade
+        | Action::Freeze(_)
         | Action::Analyze(_)
         | Action::RemoveFilter { .. }
         | Action::SetPrivileges

@@ -6,6 +6,19 @@ use crate::service::{
     inspect,
 };
 
+/// Plans to replace the functions of an older revision. A damaged guard is repaired first, because
+/// the upgrade would keep its filter, and erase the evidence of the damage.
+pub(super) fn upgrade(inbox: &Inbox) -> Option<Step> {
+    let table = &inbox.parent;
+    let is_outdated =
+        inspect::has_outdated_guard(table) || !inspect::outdated_functions(table).is_empty();
+    if !is_outdated || inbox.guard_defects().next().is_some() {
+        return None;
+    }
+    let reason = "this version of inboxd has a newer revision of the inbox's functions";
+    Some(Step::new(inbox, Phase::Upgrade, Action::Upgrade, reason))
+}
+
 /// Plans to install the guard again. That one step removes all of its defects.
 pub(super) fn guard(inbox: &Inbox) -> Option<Step> {
     let reason = inbox.guard_defects().next()?.to_string();

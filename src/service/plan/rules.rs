@@ -29,12 +29,14 @@ use crate::service::inbox::{GuardState, Inbox, Stage};
 ///    Today is analysed once it has outgrown statistics that say it is almost empty.
 /// 10. While an undo has pinned the inbox to one day, rules 4 and 6 to 9 do not apply.
 /// 11. After an exposure, the doubled messages are counted once no further one can be doubled.
+/// 12. Intact functions of an older revision are replaced, before any other step.
 pub(crate) fn plan(inbox: &Inbox, conditions: Conditions) -> Vec<Step> {
     if conditions.is_paused {
         return plan_during_pause(inbox, conditions);
     }
 
     let mut steps = Vec::new();
+    steps.extend(repair::upgrade(inbox));
     steps.extend(store_policy(inbox));
     steps.extend(reattach(inbox, conditions));
     steps.extend(repair::privileges(inbox));
@@ -121,6 +123,9 @@ pub(crate) fn store_policy(inbox: &Inbox) -> Option<Step> {
         Some(old) if old.removed_until != inbox.stored.removed_until => {
             "record which partitions were removed, so that they are not created again".into()
         }
+        Some(old) if old.version != inbox.stored.version => {
+            "the policy was stored by an earlier version of inboxd".into()
+        }
         Some(_) => "the stored policy was edited by hand".into(),
         None => "the table had no stored policy".into(),
     };
@@ -178,6 +183,8 @@ mod tests {
                 => "a column of the message key was renamed";
             facts.role("billing").name = id("invoices") =>
                 "the login role that inboxd has recorded for a consumer role has changed";
+            facts.change_policy(|stored| stored.version -= 1)
+                => "the policy was stored by an earlier version of inboxd";
             facts.table.policy_comment = Some(reformatted)
                 => "the stored policy was edited by hand";
         }

@@ -83,7 +83,8 @@ impl Step {
             | Action::Analyze(target)
             | Action::RestoreKey(target) => Some(target),
 
-            Action::StorePolicy
+            Action::Upgrade
+            | Action::StorePolicy
             | Action::Open(_)
             | Action::Close { .. }
             | Action::RemoveFilter { .. }
@@ -131,6 +132,8 @@ impl fmt::Display for Step {
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize, Serialize)]
 #[serde(tag = "action", rename_all = "snake_case")]
 pub(crate) enum Action {
+    /// Replace the functions of an older revision. The guard keeps its state and its filter.
+    Upgrade,
     StorePolicy,
     Create(Target),
     Attach(Target),
@@ -181,6 +184,7 @@ impl Action {
     /// The words that precede the table's name when a step is shown.
     fn verb(&self) -> &'static str {
         match self {
+            Self::Upgrade => "upgrade the functions of",
             Self::StorePolicy => "store the policy of",
             Self::Create(_) => "create",
             Self::Attach(_) => "attach",
@@ -225,6 +229,8 @@ impl From<&Partition> for Target {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Deserialize, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum Phase {
+    /// Replace the functions of an older revision, so that the other steps meet the current ones.
+    Upgrade,
     /// Store the policy, and set privileges.
     Configure,
     /// Create or attach the days that inserts need.
@@ -251,10 +257,10 @@ impl Phase {
         matches!(self, Self::Remove | Self::Freeze)
     }
 
-    /// Whether the service starts a run for these steps at once. Any run removes an old filter, but
-    /// none is started for it.
+    /// Whether the service starts a run for these steps at once. Any run upgrades functions and
+    /// removes an old filter, but none is started for that.
     pub(crate) fn is_urgent(self) -> bool {
-        !self.waits_for_schedule() && self != Self::RemoveFilter
+        !self.waits_for_schedule() && !matches!(self, Self::Upgrade | Self::RemoveFilter)
     }
 
     /// Whether these steps take an exclusive lock that could cancel a dump on a standby.

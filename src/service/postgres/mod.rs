@@ -24,7 +24,10 @@ pub(crate) mod test_insert;
 
 pub(crate) use self::{
     catalog::blockers::WaitsFor,
-    connection::{ConnectionString, Database, Heartbeat, Session, TurnLength, UrlSource},
+    connection::{
+        ConnectionString, Database, Heartbeat, Session, TurnLength, UrlSource,
+        wait_for_connections_to_end,
+    },
     role::Role,
     script::{Part, Script},
     steps::{History, Properties},

@@ -661,7 +661,7 @@ async fn assert_upgrade_is_seamless(scenario: &Scenario) {
         assert_eq!(scanned.first(), Some(&yesterday));
     }
     let state = state(scenario).await;
-    assert_eq!(state["version"], 2);
+    assert_eq!(state["version"], 3);
     assert!(day(&state["filter"]["segments"][0]["until"]) > upgraded_on);
     assert_eq!(scenario.events("exposure").await, [Value::Null; 0]);
     assert_eq!(scenario.problems().await, [""; 0]);

@@ -5,7 +5,10 @@ use std::{path::PathBuf, process::Command};
 use chrono::TimeDelta;
 use serde_json::json;
 
-use crate::support::scenario::{Scenario, attempt, insert};
+use crate::support::{
+    scenario::{Scenario, attempt, insert},
+    traffic::{CREATE_WORK, Traffic, usual_claim},
+};
 
 /// Makes every insert fail as on a full disk, while the table `full_disk` has a row. Adding that
 /// row changes nothing in the catalog.
@@ -156,4 +159,69 @@ async fn an_inbox_with_forced_row_security_is_listed_as_untested() {
     scenario.app.execute(force).await;
     let status = &scenario.run().await.json()["status"];
     assert_eq!(status["untested"], json!(["public.inbox"]));
+}
+
+#[tokio::test]
+async fn a_test_insert_that_fails_is_only_a_warning_while_messages_are_committed() {
+    let scenario = Scenario::inbox().await;
+    let audit = "create function audit() returns trigger language plpgsql as
+            $$ begin perform current_setting('app.user'); return null; end $$;
+        create trigger audit before insert on inbox execute function audit()";
+    scenario.app.execute(audit).await;
+    scenario.app.execute(CREATE_WORK).await;
+    let set_user = "create role consumer login in role app;
+        alter role consumer set app.\"user\" = 'billing'";
+    scenario.admin.execute(set_user).await;
+
+    let traffic = Traffic::start(&scenario.admin.as_role("consumer"), usual_claim, 100).await;
+    let service = scenario.serve().await;
+    let title = "inbox: the test insert fails, but messages are still being committed";
+    assert_eq!(scenario.problems().await, [title]);
+    let status = service.status().await.unwrap();
+    assert_eq!(status["status"], "warning");
+    assert!(
+        status["problems"][0]["detail"]
+            .to_string()
+            .contains("app.user")
+    );
+
+    traffic.assert_exact(&scenario.app).await;
+    let ended = "select from pg_stat_activity having every(application_name <> 'consumer')";
+    scenario.wait_for(ended).await;
+    let stopped_at = scenario.server.clock.now();
+    service.status_after("/observed_at", stopped_at).await;
+    scenario.server.clock.step(TimeDelta::minutes(1));
+    let status = service.wait_for_verdict("failing").await;
+    assert_eq!(status["problems"][0]["title"], "inbox: inserts fail");
+}
+
+#[tokio::test]
+async fn a_full_disk_for_temporary_files_is_a_warning_that_hides_no_accepted_duplicate() {
+    let scenario = Scenario::inbox().await;
+    scenario.live_days(1).await;
+    let temporary = scenario.server.folder.join("data/base/pgsql_tmp");
+    let _ = std::fs::remove_dir(&temporary);
+    let Some(disk) = SmallDisk::mount(&scenario) else {
+        return;
+    };
+    std::os::unix::fs::symlink(&disk.0, temporary).unwrap();
+    drop(std::fs::write(disk.0.join("filler"), vec![0; 5_000_000]));
+
+    scenario.app.execute(CREATE_WORK).await;
+    let traffic = Traffic::start(&scenario.app, usual_claim, 100).await;
+    let title = "inbox: a disk is full, but messages are still being committed";
+    assert_eq!(scenario.problems().await, [title]);
+
+    // The filter loses message 1, and the catalog shows nothing of that.
+    let empty_filter = "do $$ declare filter regclass := (
+            select inhrelid from pg_inherits
+            where inhparent = 'inboxd_partitions.inbox_filter'::regclass);
+        begin
+            execute format('update %s set fingerprints = %L', filter, '');
+            execute format('comment on table %s is %L', filter, 'Managed by inboxd');
+        end $$";
+    scenario.app.execute(empty_filter).await;
+    let problems = scenario.problems().await;
+    assert_eq!(problems, ["inbox: duplicates are not recognised"]);
+    traffic.stop().await;
 }

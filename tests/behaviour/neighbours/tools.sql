@@ -31,7 +31,7 @@ update inbox set topic = 'done' where ctid in (select ctid from inbox limit 50)
 delete from inbox where (tableoid, ctid) in (select tableoid, ctid from inbox where topic = 'old')
 
 update inbox set message_id = gen_random_uuid() where message_id = md5('1')::uuid
--- refused: the key of a message cannot be updated
+-- refused: the message key cannot be updated
 
 $ psql "$DB" -v ON_ERROR_STOP=1 -c "set session_replication_role = replica" \
     -c "insert into inbox (message_id, topic) values (gen_random_uuid(), 'loaded')"

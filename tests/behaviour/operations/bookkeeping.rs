@@ -50,7 +50,7 @@ async fn init_issues_no_ddl_if_nothing_is_missing_or_maintenance_is_paused() {
 #[tokio::test]
 async fn a_policy_that_cannot_be_read_is_left_alone_and_removes_nothing() {
     for (from, to) in [
-        (r#""version":2"#, r#""version":3"#),
+        (r#""version":3"#, r#""version":4"#),
         (r#""on_expiry":"drop""#, r#""on_expiry":"archive""#),
         (r#""ahead":7"#, r#""ahead":7,"keep_unless":"done""#),
         (r#""ahead":7"#, r#""ahead":0"#),
@@ -83,7 +83,7 @@ async fn a_policy_that_cannot_be_read_is_left_alone_and_removes_nothing() {
 #[tokio::test]
 async fn the_guard_of_a_newer_version_is_left_alone() {
     let scenario = Scenario::inbox().await;
-    let newer = r#"comment on function inbox_guard is 'Managed by inboxd: {"version": 3}'"#;
+    let newer = r#"comment on function inbox_guard is 'Managed by inboxd: {"version": 4}'"#;
     scenario.app.execute(newer).await;
     let before = scenario.admin.schema(&[]).await;
     for command in ["run", "init", "repair"] {
@@ -96,7 +96,7 @@ async fn the_guard_of_a_newer_version_is_left_alone() {
     assert_eq!(scenario.admin.schema(&[]).await, before);
     assert_eq!(
         scenario.problems().await,
-        ["inbox: the guard trigger was installed by a newer version of inboxd"]
+        ["inbox: the inbox's functions were installed by a newer version of inboxd"]
     );
 }
 

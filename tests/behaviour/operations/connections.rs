@@ -171,3 +171,29 @@ async fn sockets_and_silent_hosts_work_as_in_psql() {
         run_at(&scenario, &url).await.success();
     }
 }
+
+#[tokio::test]
+async fn no_command_request_or_shutdown_abandons_its_connection() {
+    let scenario = Scenario::empty().await;
+    for command in ["init", "status", "repair", "history"] {
+        scenario.ok(&[command]).await;
+    }
+    let failure = scenario.inboxd(&["policy", "--keep-while=nonsense"]);
+    failure.run().await.fails(1, "nonsense");
+
+    let mut service = scenario.serve().await;
+    assert!(service.send("GET", "/v1/plan").await.status().is_success());
+    // The shutdown interrupts a health check in the middle of a statement.
+    let lock = scenario.open_transaction("lock table inboxd.events").await;
+    let waiting = "select from pg_stat_activity
+        where application_name = 'inboxd' and wait_event_type = 'Lock'";
+    scenario.wait_for(waiting).await;
+    service.signal("TERM");
+    sqlx::Connection::close(lock).await.unwrap();
+    assert!(service.ended().await.success());
+
+    scenario.admin.wait_for_end_of_inboxd().await;
+    let unclean = "select sessions_abandoned + sessions_fatal from pg_stat_database
+        where datname = current_database()";
+    assert_eq!(scenario.admin.value::<i64>(unclean).await, 0);
+}

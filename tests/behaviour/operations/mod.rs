@@ -17,4 +17,5 @@ mod runs;
 mod schemas;
 mod secrets;
 mod turns;
+mod upgrades;
 mod wraparound;

@@ -6,13 +6,13 @@
 use std::{pin::pin, time::Duration};
 
 use chrono::{DateTime, Utc};
-use sqlx::{AssertSqlSafe, ConnectOptions};
+use sqlx::AssertSqlSafe;
 use tokio::{
     sync::watch,
     time::{Instant, sleep, timeout},
 };
 
-use super::endpoint::Endpoint;
+use super::{endpoint::Endpoint, link::Link};
 use crate::service::{
     error::{Error, ErrorKind, Result},
     postgres::{Sql, sql},
@@ -143,10 +143,8 @@ impl Deadline<'_> {
         );
 
         let check = async {
-            let mut connection = self.endpoint.current_options().connect().await?;
-            sqlx::raw_sql(AssertSqlSafe(query.to_string()))
-                .fetch_all(&mut connection)
-                .await
+            let mut connection = Link::open(&self.endpoint.current_options()).await?;
+            connection.fetch_all(AssertSqlSafe(query.to_string())).await
         };
         match timeout(CHECK_INTERVAL, check).await {
             Ok(rows) => Ok(!rows?.is_empty()),

@@ -3,6 +3,7 @@
 mod database;
 mod deadline;
 mod endpoint;
+mod link;
 mod pooler;
 mod session;
 mod turns;
@@ -10,6 +11,6 @@ mod url;
 mod url_source;
 
 pub(crate) use self::{
-    database::Database, deadline::Heartbeat, session::Session, turns::TurnLength,
-    url::ConnectionString, url_source::UrlSource,
+    database::Database, deadline::Heartbeat, link::wait_for_connections_to_end, session::Session,
+    turns::TurnLength, url::ConnectionString, url_source::UrlSource,
 };

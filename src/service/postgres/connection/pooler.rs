@@ -4,9 +4,10 @@
 
 use std::time::Duration;
 
-use sqlx::{ConnectOptions, PgConnection, Row, postgres::PgConnectOptions};
+use sqlx::{Row, postgres::PgConnectOptions};
 use tokio::time::timeout;
 
+use super::link::Link;
 use crate::service::error::{Error, Result};
 
 /// Limits the wait for a second connection, because a pool in session mode may have none free.
@@ -18,7 +19,7 @@ const BACKEND_QUERY: &str = "set local statement_timeout = 0; set local search_p
 
 /// Fails unless this connection has a backend to itself for the whole session.
 pub(crate) async fn require_own_backend(
-    connection: &mut PgConnection,
+    connection: &mut Link,
     options: &PgConnectOptions,
 ) -> Result<()> {
     let first = query_backend(connection).await?;
@@ -27,7 +28,7 @@ pub(crate) async fn require_own_backend(
     }
 
     // In transaction mode, either a second client gets our backend, or we get another one next.
-    let second_client = async { query_backend(&mut options.connect().await?).await };
+    let second_client = async { query_backend(&mut Link::open(options).await?).await };
     let other = timeout(SECOND_CLIENT_TIMEOUT, second_client).await;
     let is_shared = matches!(other, Ok(Ok(other)) if other.pid == first.pid);
     if is_shared || query_backend(connection).await?.pid != first.pid {
@@ -46,8 +47,9 @@ struct ReachedBackend {
 }
 
 /// Returns the backend that a statement on this connection reaches now.
-async fn query_backend(connection: &mut PgConnection) -> sqlx::Result<ReachedBackend> {
-    let row = sqlx::raw_sql(BACKEND_QUERY).fetch_one(connection).await?;
+async fn query_backend(connection: &mut Link) -> sqlx::Result<ReachedBackend> {
+    let rows = connection.fetch_all(BACKEND_QUERY).await?;
+    let row = rows.first().ok_or(sqlx::Error::RowNotFound)?;
     Ok(ReachedBackend {
         pid: row.try_get(0)?,
         is_direct: row.try_get(1)?,

@@ -8,11 +8,11 @@ use std::{collections::HashMap, time::Duration};
 use chrono::{DateTime, Utc};
 use serde::{Deserialize, de::DeserializeOwned};
 use sqlx::{
-    AssertSqlSafe, ConnectOptions, PgConnection, Row,
+    AssertSqlSafe, Row,
     postgres::{PgConnectOptions, PgSslMode},
 };
 
-use super::{Heartbeat, deadline::Deadline, endpoint::Endpoint, pooler, turns::Turn};
+use super::{Heartbeat, deadline::Deadline, endpoint::Endpoint, link::Link, pooler, turns::Turn};
 use crate::service::{
     error::{Error, ErrorKind, Result, may_be_due_to_tls},
     inbox::{Identifier, Owner, Parent},
@@ -26,7 +26,7 @@ use crate::service::{
 
 pub(crate) struct Session {
     /// The connection is dropped, leaving `None`, when a statement gets no response.
-    connection: Option<PgConnection>,
+    connection: Option<Link>,
     endpoint: Endpoint,
     heartbeat: Heartbeat,
     /// The name of each query that is prepared on the server.
@@ -288,7 +288,7 @@ impl Session {
             yields_to_migrations: self.yields_to_migrations,
         };
 
-        let response = sqlx::raw_sql(AssertSqlSafe(query.to_string())).fetch_all(&mut connection);
+        let response = connection.fetch_all(AssertSqlSafe(query.to_string()));
         let result = deadline.wait_for(response, statement_timeout).await?;
         // The server has responded, so the connection is usable even if the statement has failed.
         self.connection = Some(connection);
@@ -300,13 +300,13 @@ impl Session {
 }
 
 /// Connects as libpq does. If TLS is only preferred and fails, it is turned off in `options`.
-async fn connect(options: &mut PgConnectOptions) -> sqlx::Result<PgConnection> {
+async fn connect(options: &mut PgConnectOptions) -> sqlx::Result<Link> {
     let prefers_tls = matches!(options.get_ssl_mode(), PgSslMode::Prefer);
-    match options.connect().await {
+    match Link::open(options).await {
         Err(error) if prefers_tls && may_be_due_to_tls(&error) => {
             *options = options.clone().ssl_mode(PgSslMode::Disable);
             // If this fails too, report the error of the first attempt.
-            options.connect().await.map_err(|_| error)
+            Link::open(options).await.map_err(|_| error)
         }
         result => result,
     }

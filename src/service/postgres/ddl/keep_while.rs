@@ -35,12 +35,28 @@ pub(crate) fn compile_sql(inbox: &Inbox, condition: Option<&str>) -> Vec<Sql> {
         return Vec::new();
     };
 
+    let mut statements = vec![validate_sql(inbox.name(), condition)];
+    statements.extend(create_function_sql(inbox, condition));
+    statements
+}
+
+fn create_function_sql(inbox: &Inbox, condition: &str) -> Vec<Sql> {
     let function = function_name(&inbox.object_names(), &inbox.stored);
     vec![
-        validate_sql(inbox.name(), condition),
         sql!(sql_file!("partitions/keep_while"), function, condition),
         grants::revoke_all_on_signature_sql(format!("{}(regclass)", function.quoted())),
     ]
+}
+
+/// Returns the statements that replace the function with the current revision. There are none
+/// unless it contains the stored condition, which shows that an operator has given that condition.
+pub(crate) async fn upgrade_sql(session: &mut Session, inbox: &Inbox) -> Result<Vec<Sql>> {
+    match &inbox.policy().keep_while {
+        Some(condition) if is_compiled(session, inbox, condition).await? => {
+            Ok(create_function_sql(inbox, condition))
+        }
+        Some(_) | None => Ok(Vec::new()),
+    }
 }
 
 /// Whether the settings have a condition that the `keep_while` function does not contain yet.
@@ -49,18 +65,23 @@ pub(crate) async fn needs_compiling(
     inbox: &Inbox,
     settings: &Settings,
 ) -> Result<bool> {
-    let Some(condition) = settings.condition() else {
-        return Ok(false);
-    };
+    match settings.condition() {
+        Some(condition) => Ok(!is_compiled(session, inbox, condition).await?),
+        None => Ok(false),
+    }
+}
+
+/// Whether the function exists, and has exactly this condition.
+async fn is_compiled(session: &mut Session, inbox: &Inbox, condition: &str) -> Result<bool> {
     let function = function_name(&inbox.object_names(), &inbox.stored);
     let query = sql!(
-        "select not exists (
+        "select exists (
            select from pg_proc join pg_namespace on pg_namespace.oid = pronamespace
-           where nspname = {schema} and proname = {name} and strpos(prosrc, {literal}) > 0
+           where nspname = {schema} and proname = {name} and strpos(prosrc, {assignment}) > 0
          )",
         schema = function.schema,
         name = function.name,
-        literal = condition.to_sql().to_string(),
+        assignment = format!(":= {};", condition.to_sql()),
     );
     session.fetch_value(&Role::Login, query).await
 }

@@ -3,6 +3,7 @@
 pub(crate) mod alter;
 pub(crate) mod comments;
 pub(crate) mod default_table;
+pub(crate) mod functions;
 pub(crate) mod grants;
 pub(crate) mod keep_while;
 pub(crate) mod lock_limits;

@@ -1,10 +1,10 @@
 //! The triggers besides the guard. The `ctid` check refuses updates and deletes by `ctid` alone.
 //! The change trigger marks a truncated partition or a hand-edited filter table as damaged.
 
-use super::grants;
+use super::functions;
 use crate::service::{
     inbox::{Inbox, ObjectNames, QualifiedName},
-    inspect::{CHECK_CTID, NOTE_CHANGE},
+    inspect::FixedFunction,
     postgres::{Sql, sql, sql_file},
 };
 
@@ -13,11 +13,7 @@ pub(crate) fn create_change_function_sql(inbox: &Inbox) -> Vec<Sql> {
     if !inbox.parent.takes_triggers() {
         return Vec::new();
     }
-    let function = inbox.object_names().note_change();
-    vec![
-        sql!(NOTE_CHANGE, function),
-        grants::revoke_all_on_function_sql(&function),
-    ]
+    functions::create_sql(FixedFunction::NoteChange, &inbox.object_names())
 }
 
 /// Creates the change trigger of a partition. `None` if the inbox cannot have triggers.
@@ -63,14 +59,12 @@ pub(crate) fn create_ctid_check_sql(inbox: &Inbox) -> Vec<Sql> {
     if !inbox.parent.takes_triggers() {
         return Vec::new();
     }
-    let function = inbox.object_names().check_ctid();
-    vec![
-        sql!(CHECK_CTID, function),
-        grants::revoke_all_on_function_sql(&function),
-        sql!(
-            sql_file!("partitions/ctid_triggers"),
-            inbox = inbox.name(),
-            function
-        ),
-    ]
+    let names = inbox.object_names();
+    let mut statements = functions::create_sql(FixedFunction::CheckCtid, &names);
+    statements.push(sql!(
+        sql_file!("partitions/ctid_triggers"),
+        inbox = inbox.name(),
+        function = names.check_ctid(),
+    ));
+    statements
 }

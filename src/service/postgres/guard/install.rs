@@ -3,8 +3,12 @@
 use super::Guard;
 use crate::service::{
     inbox::{Day, GuardState, Inbox, MARKER},
-    inspect::KEEP_KEY,
-    postgres::{Sql, ddl::grants, key_sql, sql, sql_file},
+    inspect::FixedFunction,
+    postgres::{
+        Sql,
+        ddl::{functions, grants},
+        key_sql, sql, sql_file,
+    },
 };
 
 /// Creates a temporary default for `inbox_day`, used until the guard is installed. It is a function
@@ -45,10 +49,9 @@ pub(crate) fn create_objects_sql(guard: &mut Guard) -> Vec<Sql> {
     statements.extend(guard.save_sql());
 
     let names = &guard.names;
+    statements.extend(functions::create_sql(FixedFunction::KeepKey, names));
     statements.extend([
-        sql!(KEEP_KEY, function = names.keep_key()),
         grants::revoke_all_on_function_sql(&names.guard()),
-        grants::revoke_all_on_function_sql(&names.keep_key()),
         sql!(
             "grant execute on function {function}() to public",
             function = names.day_function()

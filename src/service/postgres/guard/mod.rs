@@ -15,7 +15,7 @@ use crate::service::{
         BYPASSED, GuardDefect, GuardState, Inbox, Key, ObjectNames, Parent, PartitionMarker,
         QualifiedName, marker,
     },
-    inspect::{body_checksum, guard_signature},
+    inspect::{day_checksum, guard_checksum, guard_signature},
     postgres::{
         Session, Sql, ToSql, advisory_locks::SEQUENCE_LOCKS, catalog, key_sql, sql, sql_file,
     },
@@ -72,7 +72,7 @@ impl Guard {
 
     /// Returns the statements that install the state. Open transactions may still use the old one.
     ///
-    /// It first updates `self.state` to match: it sets the version, the signature and the checksum,
+    /// It first updates `self.state` to match: it sets the versions, signature and checksums,
     /// and forgets an outdated filter and the transactions listed for the previous change.
     pub(crate) fn save_sql(&mut self) -> Vec<Sql> {
         let signature = guard_signature(&self.parent, &self.key, &self.names.prefix.schema);
@@ -82,10 +82,12 @@ impl Guard {
             self.state.signature = signature;
         }
         self.state.version = marker::VERSION;
+        self.state.revision = marker::REVISION;
         self.state.old_transactions = None;
 
         let functions = self.functions_sql();
-        self.state.checksum = body_checksum(&functions.to_string());
+        self.state.checksum = guard_checksum(&functions.to_string());
+        self.state.day_checksum = Some(day_checksum(self.state.open));
         vec![functions, self.state_comment_sql()]
     }
 

@@ -5,6 +5,7 @@
 
 mod properties;
 mod store_policy;
+mod upgrade;
 mod days {
     pub(super) mod analyze;
     pub(super) mod attach;
@@ -48,6 +49,7 @@ pub(crate) use self::{
 /// The properties of a step: its retries, its possible blockers and its event.
 pub(crate) fn properties(action: &Action, inbox: &Inbox) -> Properties {
     match action {
+        Action::Upgrade => upgrade::PROPERTIES,
         Action::StorePolicy => store_policy::properties(inbox),
         Action::Create(_) => create::PROPERTIES,
         Action::Attach(day) => attach::properties(inbox, day),
@@ -104,6 +106,7 @@ impl retries::Attempt for Work<'_> {
 
 async fn apply_once(session: &mut Session, action: &Action, inbox: &Inbox) -> Result<()> {
     match action {
+        Action::Upgrade => upgrade::apply(session, inbox).await,
         Action::StorePolicy => store_policy::apply(session, inbox).await,
         Action::Create(day) => create::apply(session, inbox, day).await,
         Action::Attach(day) => attach::apply(session, inbox, day).await,

@@ -1,0 +1,268 @@
+//! Decides whether inboxd's functions are intact, and whether they are of an older revision.
+//!
+//! A function is intact if it matches the checksum that was stored when it was installed, even if
+//! this program would write other text. Version 0.6 stored only the checksum of the guard's body,
+//! so its other functions are recognised by their known text. They count as revision 0.
+
+use sha2::{Digest, Sha256};
+
+use crate::service::inbox::{
+    Function, FunctionMarker, GuardState, ObjectNames, OpenDays, OwnObjects, Parent, QualifiedName,
+    marker::{self, REVISION},
+};
+
+/// A function whose text is the same for all inboxes, and never changes within a revision.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum FixedFunction {
+    KeepKey,
+    NoteChange,
+    CheckCtid,
+}
+
+impl FixedFunction {
+    pub(crate) const ALL: [Self; 3] = [Self::KeepKey, Self::NoteChange, Self::CheckCtid];
+
+    pub(crate) fn name(self, names: &ObjectNames) -> QualifiedName {
+        match self {
+            Self::KeepKey => names.keep_key(),
+            Self::NoteChange => names.note_change(),
+            Self::CheckCtid => names.check_ctid(),
+        }
+    }
+
+    /// The statement that creates the function. Its only placeholder is `{function}`.
+    pub(crate) fn template(self) -> &'static str {
+        match self {
+            Self::KeepKey => include_str!("../../../sql/guard/keep_key.sql"),
+            Self::NoteChange => include_str!("../../../sql/partitions/note_change.sql"),
+            Self::CheckCtid => include_str!("../../../sql/partitions/check_ctid.sql"),
+        }
+    }
+
+    /// The comment with which this program installs the function.
+    pub(crate) fn marker(self) -> FunctionMarker {
+        let attributes = match self {
+            Self::KeepKey | Self::CheckCtid => "volatile",
+            Self::NoteChange => "volatile definer search_path=pg_catalog, pg_temp",
+        };
+        FunctionMarker {
+            revision: REVISION,
+            checksum: checksum(last_body(self.template()), attributes),
+        }
+    }
+
+    fn checksum_in_version_0_6(self) -> &'static str {
+        match self {
+            Self::KeepKey => {
+                "e69cc6680c9d745cdde7dcb974bec5e5394caf213ba36e4ed64d0da84e32c06d volatile"
+            }
+            Self::NoteChange => {
+                "5f22e228b6184d1d9ab584743710e566c56818b507956a7ef437895173b14e19 volatile definer \
+                 search_path=pg_catalog, pg_temp"
+            }
+            Self::CheckCtid => {
+                "0ae9e6a6ce15bbccd62022e1c12cbd8b96eef5e99599f05d93c39cd2855ab9f7 volatile"
+            }
+        }
+    }
+
+    pub(super) fn is_intact(self, table: &Parent) -> bool {
+        self.installed_revision(table).is_some()
+    }
+
+    /// The revision of the installed function. `None` if it is missing or was changed.
+    fn installed_revision(self, table: &Parent) -> Option<u32> {
+        let objects = table.objects.as_ref()?;
+        let function = objects.function(&self.name(&objects.names))?;
+        let found = checksum_of(function);
+
+        let stored: Option<FunctionMarker> = function.comment.as_deref().and_then(marker::decode);
+        if let Some(stored) = stored
+            && stored.checksum == found
+        {
+            return Some(stored.revision);
+        }
+        // A function that has only lost its comment is intact too. The upgrade restores that.
+        let is_known = found == self.checksum_in_version_0_6() || found == self.marker().checksum;
+        is_known.then_some(0)
+    }
+}
+
+/// The intact functions of an older revision. A damaged one needs a repair, which is reported.
+pub(crate) fn outdated_functions(table: &Parent) -> Vec<FixedFunction> {
+    let is_outdated = |function: &FixedFunction| {
+        let installed = function.installed_revision(table);
+        table.takes_triggers() && installed.is_some_and(|revision| revision < REVISION)
+    };
+    FixedFunction::ALL.into_iter().filter(is_outdated).collect()
+}
+
+/// Whether the guard function and the default of `inbox_day` are of an older revision.
+pub(crate) fn has_outdated_guard(table: &Parent) -> bool {
+    table
+        .guard_state()
+        .is_some_and(|state| state.revision < REVISION)
+}
+
+pub(super) fn has_intact_guard(objects: &OwnObjects, state: &GuardState) -> bool {
+    let stored = match state.revision {
+        0 => format!("{} volatile definer", state.checksum),
+        _ => state.checksum.clone(),
+    };
+    let function = objects.function(&objects.names.guard());
+    function.map(checksum_of) == Some(stored)
+}
+
+pub(super) fn has_intact_day_function(objects: &OwnObjects, state: &GuardState) -> bool {
+    // Version 0.6 stored no checksum, and wrote the same text as this program.
+    let stored = state.day_checksum.clone();
+    let stored = stored.unwrap_or_else(|| day_checksum(state.open));
+    let function = objects.function(&objects.names.day_function());
+    function.map(checksum_of) == Some(stored)
+}
+
+/// Whether the function behind the default of `inbox_day` differs from what the guard's state
+/// records. `false` if the function or the state is missing.
+pub(crate) fn has_other_day_function(table: &Parent) -> bool {
+    let (Some(objects), Some(state)) = (&table.objects, table.guard_state()) else {
+        return false;
+    };
+    let exists = objects.function(&objects.names.day_function()).is_some();
+    exists && !has_intact_day_function(objects, &state)
+}
+
+/// The checksum of the guard function, which is the last one that `script` creates.
+pub(crate) fn guard_checksum(script: &str) -> String {
+    checksum(last_body(script), "volatile definer")
+}
+
+/// The checksum of the default of `inbox_day`, whose body PostgreSQL prints in a form of its own.
+pub(crate) fn day_checksum(open: OpenDays) -> String {
+    let body = format!(
+        "RETURN LEAST(GREATEST(((statement_timestamp() AT TIME ZONE 'UTC'::text))::date, \
+         '{}'::date), '{}'::date)",
+        open.first_open, open.last_day
+    );
+    checksum(&body, "stable")
+}
+
+/// A checksum is the SHA-256 of a function's body, followed by its [`Function::attributes`].
+fn checksum(body: &str, attributes: &str) -> String {
+    format!("{} {attributes}", hex::encode(Sha256::digest(body)))
+}
+
+fn checksum_of(function: &Function) -> String {
+    format!("{} {}", function.checksum, function.attributes)
+}
+
+/// The last function body in an SQL script. The script must end with that body's `$tag$`.
+fn last_body(script: &str) -> &str {
+    let closing_tag = script.lines().last().unwrap_or_default();
+    script.rsplit(closing_tag).nth(1).unwrap_or_default()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::service::{
+        fixtures::*,
+        inbox::{Defect, GuardDefect},
+    };
+
+    const UPGRADE: &str = "upgrade the functions";
+
+    /// Installs a function as another build would, with a text that this program does not know.
+    fn install_other(facts: &mut Facts, suffix: &str, revision: u32) {
+        let function = facts.function(suffix);
+        function.checksum = "other".into();
+        function.attributes = "stable".into();
+        let checksum = checksum_of(function);
+        function.comment = Some(marker::encode(&FunctionMarker { revision, checksum }));
+    }
+
+    /// Gives the guard the state that version 0.6 stores.
+    fn downgrade_guard(facts: &mut Facts) {
+        let checksum = facts.function("guard").checksum.clone();
+        let state = GuardState {
+            version: 2,
+            revision: 0,
+            checksum,
+            day_checksum: None,
+            ..facts.table.guard_state().unwrap()
+        };
+        facts.function("guard").comment = Some(marker::encode(&state));
+    }
+
+    #[test]
+    fn a_function_that_matches_its_stored_checksum_is_intact_whatever_its_text() {
+        for inbox in [Facts::guarded(), Facts::by_message_id()] {
+            cases! {
+                given facts = inbox.clone();
+                check (facts.defects().len(), facts.plan().as_str());
+
+                install_other(&mut facts, "check_ctid", REVISION) => (0, "");
+                install_other(&mut facts, "check_ctid", REVISION - 1) => (0, UPGRADE);
+                install_other(&mut facts, "note_change", REVISION - 1) => (0, UPGRADE);
+                facts.function("note_change").comment = None => (0, UPGRADE);
+                {
+                    install_other(&mut facts, "check_ctid", REVISION - 1);
+                    facts.function("check_ctid").attributes.clear();
+                } => (1, "repair the ctid check triggers");
+            }
+        }
+    }
+
+    #[test]
+    fn an_inbox_with_a_function_of_a_newer_revision_is_not_maintained() {
+        for mut facts in [Facts::guarded(), Facts::by_message_id()] {
+            install_other(&mut facts, "note_change", REVISION + 1);
+            let found = facts.discover();
+            assert_eq!(found.unusable_tables[0].defect, Defect::NewerVersion);
+        }
+    }
+
+    #[test]
+    fn an_older_guard_is_upgraded_unless_it_needs_a_repair_or_maintenance_is_paused() {
+        const REPAIR: &str = "repair the guard trigger";
+        cases! {
+            given facts = Facts::guarded().with(downgrade_guard);
+            check facts.plan();
+
+            unchanged() => UPGRADE;
+            facts.change_guard(|state| state.is_pinned = true) => UPGRADE;
+            facts.conditions.is_paused = true => "";
+            facts.function("guard").checksum.clear() => REPAIR;
+            facts.function("guard").attributes = "volatile".into() => REPAIR;
+            facts.function("day").checksum.clear() => REPAIR;
+            facts.function("keep_key").checksum.clear() => REPAIR;
+        }
+    }
+
+    #[test]
+    fn a_filter_in_another_format_is_rebuilt_without_a_deduplication_gap() {
+        let mut facts = Facts::guarded().with(downgrade_guard);
+        facts.change_guard(|state| state.signature = state.signature.replace("format", "former"));
+
+        assert_eq!(facts.defects(), [Defect::Guard(GuardDefect::Renamed)]);
+        assert_eq!(facts.plan(), "repair the guard trigger");
+        assert_eq!(facts.inbox().exposure(facts.conditions.now), None);
+    }
+
+    #[test]
+    fn a_default_that_does_not_match_the_state_is_noticed() {
+        cases! {
+            given facts = Facts::guarded();
+            check has_other_day_function(&facts.table);
+
+            unchanged() => false;
+            facts.function("day").checksum.clear() => true;
+            facts.table.objects = None => false;
+        }
+    }
+
+    #[test]
+    fn the_checksum_covers_only_the_last_body_of_a_script() {
+        let script = "create function a() as $f$ one $f$;\ncreate function b() as $f$ two\n$f$";
+        assert_eq!(last_body(script), " two\n");
+    }
+}
