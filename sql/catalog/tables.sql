@@ -107,6 +107,30 @@ descendants as materialized (
   where relkind in ('r', 'p')
   group by parent
 ),
+-- For the Rust type `Attachment`: the tables that store an inbox's rows, at all levels.
+-- sql/guard/record_attachments.sql computes the same versions.
+attachments as materialized (
+  with recursive tree (oid, parent, partition, attached_by) as (
+    select inhrelid, inhparent, inhrelid, xmin from pg_inherits
+    where inhparent = any (array(select oid from parent)) and not inhdetachpending
+    union all
+    select inhrelid, parent, partition, xmin
+    from tree join pg_inherits on inhparent = oid and not inhdetachpending
+  )
+  select parent, json_agg(json_build_object(
+    'oid', tree.oid::bigint,
+    'name', format('%s.%I', relnamespace::regnamespace, relname),
+    'partition', partition::bigint,
+    'version', format('%s:%s/%s', tree.oid, attached_by, guard.xmin),
+    'guard_version', guard.xmin,
+    'is_guard_disabled', (tgenabled <> 'A') is true
+  ) order by tree.oid) as list
+  from tree
+  join pg_class using (oid)
+  left join pg_trigger as guard on tgrelid = tree.oid and tgname = 'inboxd_guard'
+  where relkind <> 'p'
+  group by parent
+),
 
 -- 3. Lookups by oid. `granted` lists the privileges of roles other than the owner.
 granted as not materialized (
@@ -387,8 +411,17 @@ facts as (
       'relations', coalesce(of_guard.list, '[]')
     ) end as objects,
     coalesce(partitions.list, '[]') as partitions,
+    -- No `alter table` updates the catalog's row for a system column.
+    (
+      select format('%s:%s', attrelid, xmin) from pg_attribute
+      where attrelid = parent.oid and attname = 'ctid'
+    ) as table_version,
+    (select xmin from pg_trigger where tgrelid = parent.oid and tgname = 'inboxd_guard')
+      as guard_version,
+    coalesce(attachments.list, '[]') as attachments,
     coalesce(descendants.list, '[]') as descendants
   from parent
+  left join attachments on attachments.parent = oid
   left join descendants on descendants.parent = oid
   left join relations partitions on partitions.parent = oid and partitions.purpose = 'partition'
   left join relations of_guard on of_guard.parent = oid and of_guard.purpose = 'guard'

@@ -17,9 +17,12 @@ relation as materialized (
   ))
 ),
 ours as materialized (
-  select oid from relation
-  union
-  select inhrelid from pg_inherits where inhparent in (select oid from relation)
+  with recursive tree (oid) as (
+    select oid from relation
+    union all
+    select inhrelid from tree join pg_inherits on inhparent = oid
+  )
+  select oid from tree
   union
   select tgrelid from pg_trigger where tgname = 'inboxd_change'  -- finds detached partitions too
 ),

@@ -99,6 +99,10 @@ impl Error {
         self.sqlstate.as_deref() == Some("53100")
     }
 
+    pub(crate) fn is_unique_violation(&self) -> bool {
+        self.sqlstate.as_deref() == Some("23505")
+    }
+
     /// The `contype` in `pg_constraint` of the violated constraint, if it can be `not valid`.
     pub(crate) fn violated_constraint_type(&self) -> Option<&'static str> {
         match self.sqlstate.as_deref()? {

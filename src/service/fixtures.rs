@@ -77,7 +77,14 @@ impl Facts {
         facts.function("day").all_may_execute = true;
         facts.function("day").others_may_execute = true;
 
-        facts.store_guard(&guard_state(&facts.table.partitions));
+        let table = &mut facts.table;
+        table.guard_version = Some("1".into());
+        table.attachments = table.partitions.iter().map(attachment).collect();
+        let versions: Vec<_> = table.partitions.iter().map(Relation::attachment).collect();
+        let record = json!({ "table_version": table.table_version, "attachments": versions });
+        facts.function("day").comment = Some(marker::encode(&record));
+
+        facts.store_guard(&guard_state());
         facts
     }
 
@@ -99,6 +106,7 @@ impl Facts {
         let partitions: Vec<_> = (18..=24).map(partition).collect();
         let table = Parent {
             oid: 1,
+            table_version: "1:1".into(),
             name: name("inbox"),
             owner: Owner {
                 name: id("owner"),
@@ -270,6 +278,18 @@ impl Facts {
         self.function("guard").comment = Some(marker::encode(&state));
     }
 
+    /// Attaches a table with rows for this day by hand, in the place of any other.
+    pub(crate) fn attach(&mut self, number: u32) -> &mut Attachment {
+        let mut partition = partition(number);
+        partition.attach_version = format!("{}:2", partition.oid);
+        partition.guard_version = Some("2".into());
+
+        self.drop_day(number);
+        self.table.attachments.push(attachment(&partition));
+        self.table.partitions.push(partition);
+        self.table.attachments.last_mut().unwrap()
+    }
+
     pub(crate) fn detach(&mut self, number: u32) {
         let mut partition = self.day(number).clone();
         partition.bound = None;
@@ -281,6 +301,7 @@ impl Facts {
         let name = day_name(number);
         self.table.partitions.retain(|day| day.name != name);
         self.table.descendants.retain(|day| day.name != name);
+        self.table.attachments.retain(|day| day.name != name);
     }
 
     pub(crate) fn truncate(&mut self, number: u32) {
@@ -309,6 +330,8 @@ impl Facts {
             partition.oid += 1000;
             partition.attach_version = format!("{}:1", partition.oid);
         }
+        self.table.table_version = "1001:1".into();
+        self.table.attachments = self.table.partitions.iter().map(attachment).collect();
     }
 
     /// Adds a publication that lists the inbox, with `publish_via_partition_root`.
@@ -527,11 +550,11 @@ fn function(suffix: &str, stored_checksum: &str) -> Function {
 }
 
 /// The guard's state on day 22: the earlier days are closed, and are in the filter.
-fn guard_state(partitions: &[Relation]) -> GuardState {
+fn guard_state() -> GuardState {
     let filter = Filter {
         number: 1,
         until: day(22),
-        attachments: partitions.iter().map(Relation::attachment).collect(),
+        table_version: Some("1:1".into()),
         ..Filter::default()
     };
     GuardState {
@@ -547,6 +570,17 @@ fn guard_state(partitions: &[Relation]) -> GuardState {
             .map(|number| (day(number), at(number, 0)))
             .collect(),
         ..GuardState::new(0, day(22))
+    }
+}
+
+fn attachment(partition: &Relation) -> Attachment {
+    Attachment {
+        oid: partition.oid,
+        name: partition.name.clone(),
+        partition: partition.oid,
+        version: partition.attachment(),
+        guard_version: partition.guard_version.clone(),
+        ..Attachment::default()
     }
 }
 

@@ -223,6 +223,9 @@ impl Switch<'_> {
             // The record is a comment on the guard's trigger, which must exist by now.
             locked.push(self.record_original_sql.clone());
         }
+        if self.is_guarded() {
+            locked.push(guard::attachments::record_all_sql(inbox));
+        }
         locked
     }
 

@@ -35,10 +35,10 @@ fn doubled_messages_problem(inbox: &Inbox, inboxd: &Command) -> Problem {
 
     Problem::warning(ProblemKind::DoubledMessages, summary)
         .detail(
-            "Each affected message is stored in two partitions, and was probably processed twice. \
-             inboxd's history shows when and why duplicate detection was interrupted. The inbox \
-             cannot be converted back to an ordinary table while both rows of a message exist, \
-             because they would violate the ordinary table's unique key.",
+            "Each affected message was stored twice, and was probably processed twice. inboxd's \
+             history shows when and why duplicate detection was interrupted. The inbox cannot be \
+             converted back to an ordinary table while both rows of a message exist, because they \
+             would violate the ordinary table's unique key.",
         )
         .remedy(format!(
             "Before their partitions expire, list the affected messages with `{}`. Correct the \

@@ -206,7 +206,8 @@ fn advice(defect: &Defect, inbox: &QualifiedName, inboxd: &Command) -> Option<St
         ),
         Defect::MissingKey { .. } => {
             "These statements delete all but one row of each message, and block inserts while they \
-             run."
+             run. The surplus rows are the only record of which messages were processed twice, so \
+             list them first."
                 .into()
         }
         Defect::OtherUniqueIndexes(indexes) => advice_on_foreign_objects(

@@ -131,7 +131,7 @@ pub(crate) enum GuardDefect {
     #[error("the duplicate filter (a table of message key hashes) is missing or was changed")]
     Filter,
     #[error(
-        "an older partition was attached manually, or its guard trigger was disabled for a time"
+        "a table with rows was attached manually, or its guard trigger was disabled for a time"
     )]
     UnknownRows,
     #[error("rows have bypassed the guard trigger, for example in a restore or bulk load")]

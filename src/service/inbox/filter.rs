@@ -15,7 +15,7 @@ use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
 use super::{
-    Bound, Day, Policy, Range, Relation,
+    Bound, Day, Parent, Policy, Range, Relation,
     filter_size::{BUCKET_SIZE, Contents, are_many_missing},
 };
 use crate::service::format::count;
@@ -39,7 +39,11 @@ pub(crate) struct Filter {
     pub(crate) buckets: i64,
     /// The filter covers every `inbox_day` before this day.
     pub(crate) until: Day,
-    /// Each partition's `Relation::attachment` when the filter was built, to detect a re-attach.
+    /// The [`Parent::table_version`] of the inbox for which the filter was built.
+    #[serde(default)]
+    pub(crate) table_version: Option<String>,
+    /// Up to version 0.6, each partition's [`Relation::attachment`] when the filter was built.
+    #[serde(default)]
     pub(crate) attachments: Vec<String>,
     /// The latest future day that had rows when the guard was last reset, as [`Day::number`], or 0.
     pub(crate) latest_day: i64,
@@ -82,9 +86,13 @@ impl Filter {
         are_many_missing(self.missing_buckets, self.buckets)
     }
 
-    /// Whether all partitions were attached after the filter was built, as after a restore or
-    /// `pg_upgrade`. Both copy the filter together with the partitions, so it is still correct.
-    pub(crate) fn is_restored(&self, partitions: &[Relation]) -> bool {
+    /// Whether the filter has come here with a restore or `pg_upgrade`.
+    pub(crate) fn is_restored(&self, table: &Parent) -> bool {
+        if let Some(version) = &self.table_version {
+            return *version != table.table_version;
+        }
+        // An older filter only shows that all partitions were attached after it was built.
+        let partitions = &table.partitions;
         let is_all_new = !partitions.iter().any(|day| self.was_built_with(day));
         // They are also all new if builds have failed until the old ones expired. But then the
         // partition that follows the filter has expired too.
@@ -97,15 +105,6 @@ impl Filter {
         // The rest of an attachment is the version of the guard's trigger, which is ignored here.
         let prefix = format!("{}/", partition.attach_version);
         self.attachments.iter().any(|old| old.starts_with(&prefix))
-    }
-
-    /// Whether a partition may have rows that bypassed the guard since this filter was built.
-    pub(crate) fn misses(&self, partition: &Relation) -> bool {
-        let has_changed = !self.attachments.contains(&partition.attachment());
-        // A default partition has no range, and can hold rows of any day.
-        let has_closed_days = partition.range().is_none_or(|range| self.covers(range));
-        // A build records no partition whose detach has begun, so that one always looks changed.
-        has_changed && has_closed_days && !partition.is_detach_pending
     }
 }
 

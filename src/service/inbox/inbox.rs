@@ -7,7 +7,7 @@ use chrono::{DateTime, Utc};
 use super::{
     BYPASSED, Bound, Column, DAY_COLUMN, Day, Defect, Doubled, Filter, FilterProgress, GuardDefect,
     GuardState, Identifier, Key, Loosening, ObjectNames, Owner, Parent, Partition, PartitionBy,
-    Policy, QualifiedName, Range, RemovalRules, ReplicaIdentity, Safeguards, Settings, Stage,
+    Policy, QualifiedName, Range, Relation, RemovalRules, ReplicaIdentity, Safeguards, Settings, Stage,
     StoredPolicy, marker,
 };
 
@@ -280,7 +280,15 @@ impl Inbox {
             return Some(defect.to_string());
         }
 
-        let day = self.lost(now).next()?;
+        let Some(day) = self.lost(now).next() else {
+            return self.unlogged(now).map(|day| {
+                format!(
+                    "the partition {} was unlogged. If the server crashed or failed over in that \
+                     time, its messages are no longer recognised as duplicates",
+                    day.name
+                )
+            });
+        };
         let cause = match day.stage {
             Stage::Detached(_) | Stage::Detaching(_) => {
                 format!("the partition {} was detached", day.name)
@@ -294,25 +302,36 @@ impl Inbox {
         Some(cause)
     }
 
+    /// Finds an unlogged partition with messages that have not expired. A crash empties it without
+    /// a trace, so it counts as an exposure.
+    fn unlogged(&self, now: DateTime<Utc>) -> Option<&Partition> {
+        let names = self.defects.iter().find_map(|defect| match defect {
+            Defect::UnloggedDays(names) => Some(names),
+            _ => None,
+        })?;
+        self.attached().find(|day| {
+            names.contains(&day.name) && self.has_begun(day, now) && self.policy().retains(day, now)
+        })
+    }
+
     /// Whether an exposure could leave a message in two days. A day that was dropped or truncated
-    /// cannot, because its rows are gone. A UUIDv7 id belongs to one day only.
+    /// cannot, because its rows are gone. A UUIDv7 id belongs to one day only. Without a unique
+    /// key, both rows end up in one day, and the step that restores the key counts them.
     pub(crate) fn can_store_twice(&self, now: DateTime<Utc>) -> bool {
-        let has_defect = self.defects.iter().any(Defect::can_double_messages);
+        let has_defect = self.defects.iter().any(|defect| {
+            defect.can_double_messages() && !matches!(defect, Defect::MissingKey { .. })
+        });
         let has_detached_day = self
             .lost(now)
             .any(|day| matches!(day.stage, Stage::Detached(_) | Stage::Detaching(_)));
         self.partition_by == PartitionBy::InboxDay && (has_defect || has_detached_day)
     }
 
-    /// The first day after an adopted table that has no unique key, because it is itself
-    /// partitioned. `None` if the inbox has no such table.
-    pub(crate) fn first_day_after_keyless_table(&self) -> Option<Day> {
-        let table = self
-            .parent
+    /// The adopted table, if it has no unique key because it is itself partitioned.
+    pub(crate) fn keyless_table(&self) -> Option<&Relation> {
+        self.parent
             .attached()
-            .find(|day| day.is_adopted() && day.is_partitioned)?;
-        let end = table.range()?.to.instant()?;
-        Some(Day::containing(end))
+            .find(|day| day.is_adopted() && day.is_partitioned)
     }
 
     /// Sets each partition's `retained_from` to the time at which it was closed to inserts, or to
@@ -531,7 +550,11 @@ mod tests {
             check brief(facts.inbox().exposure(facts.conditions.now));
 
             unchanged() => "";
-            facts.day(20).is_unlogged = true => "";
+            facts.day(18).is_unlogged = true => "";
+            facts.day(23).is_unlogged = true => "";
+            facts.day(20).is_unlogged = true
+                => "the partition 20 was unlogged. If the server crashed or failed over in that \
+                    time, its messages are no longer recognised as duplicates";
             facts.function("day").all_may_execute = false => "";
             facts.trigger("inboxd_guard").is_enabled = false
                 => "the guard trigger that detects duplicates is missing or disabled";

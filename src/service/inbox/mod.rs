@@ -1,6 +1,7 @@
 //! What an inbox is: its catalog facts, key, policy, partitions, guard and defects. Nothing here
 //! reads a clock or a database.
 
+mod attachments;
 mod day;
 mod defect;
 mod doubled;
@@ -22,12 +23,14 @@ mod stored_policy;
 mod wraparound;
 
 pub(crate) use self::{
+    attachments::NewAttachments,
     day::Day,
     defect::{Defect, GuardDefect, MissingAccess},
     doubled::Doubled,
     facts::{
-        Citus, Column, DAY_COLUMN, Descendant, Function, Index, OwnObjects, Owner, Parent,
-        Publication, Relation, ReplicaIdentity, RoleFacts, SessionSetting, TableObject, Trigger,
+        Attachment, Citus, Column, DAY_COLUMN, Descendant, Function, Index, OwnObjects, Owner,
+        Parent, Publication, Relation, ReplicaIdentity, RoleFacts, SessionSetting, TableObject,
+        Trigger,
     },
     filter::{Filter, FilterPlanner, FilterProgress, NextFilter, PendingSegment, Segment},
     guard_state::{BYPASSED, GuardState, OpenDays},

@@ -4,8 +4,8 @@ use super::{FixedFunction, functions};
 use crate::service::{
     format,
     inbox::{
-        BYPASSED, Filter, GuardDefect, GuardState, Key, ObjectNames, OwnObjects, Parent,
-        PartitionMarker, Relation, Trigger,
+        BYPASSED, Filter, GuardDefect, GuardState, Key, NewAttachments, ObjectNames,
+        OwnObjects, Parent, PartitionMarker, Relation, Trigger,
     },
 };
 
@@ -50,13 +50,13 @@ pub(super) fn find(table: &Parent, key: &Key) -> Vec<GuardDefect> {
     if !has_intact_sequence(objects, &state) {
         defects.push(GuardDefect::Sequence);
     }
-    if let Some(filter) = &state.filter {
-        if !has_intact_filter_table(objects, filter) {
-            defects.push(GuardDefect::Filter);
-        }
-        if has_unknown_rows(table, filter) {
-            defects.push(GuardDefect::UnknownRows);
-        }
+    if let Some(filter) = &state.filter
+        && !has_intact_filter_table(objects, filter)
+    {
+        defects.push(GuardDefect::Filter);
+    }
+    if !NewAttachments::of(table).suspect.is_empty() {
+        defects.push(GuardDefect::UnknownRows);
     }
     if is_bypassed(objects, &state) {
         defects.push(GuardDefect::Bypassed);
@@ -88,8 +88,9 @@ fn has_intact_triggers(table: &Parent, names: &ObjectNames, key: &Key) -> bool {
         .iter()
         .flat_map(|day| &day.triggers)
         .any(is_changed_clone);
+    let has_unguarded_table = table.attachments.iter().any(|day| day.is_guard_disabled);
 
-    is_parent_intact && !has_changed_clone
+    is_parent_intact && !has_changed_clone && !has_unguarded_table
 }
 
 /// Whether all roles may call the default of `inbox_day`, and the owner may use the other objects.
@@ -136,11 +137,6 @@ fn has_intact_filter_table(objects: &OwnObjects, filter: &Filter) -> bool {
         && table.triggers.contains(&change_trigger)
         && !table.may_hide_or_add_rows
         && table.marker().is_none_or(|marker| !marker.is_damaged)
-}
-
-/// Whether a closed day may have got rows that are not in the filter.
-fn has_unknown_rows(table: &Parent, filter: &Filter) -> bool {
-    !filter.is_restored(&table.partitions) && table.partitions.iter().any(|day| filter.misses(day))
 }
 
 /// Whether rows were inserted without the guard's check. `sql/guard/report_bypass.sql` records that
@@ -226,6 +222,7 @@ mod tests {
             facts.table.key_trigger_columns.push(id("consumer")) => [Triggers];
             disable_on_day(&mut facts, "inboxd_key", "inboxd_key") => [Triggers];
             disable_on_day(&mut facts, "inboxd_guard", "renamed") => [Triggers];
+            facts.table.attachments[0].is_guard_disabled = true => [Triggers];
             facts.day(22).triggers.push(trigger("after insert row, disabled")) => [];
 
             facts.column("inbox_day").default = None => [Default];
@@ -281,19 +278,15 @@ mod tests {
     }
 
     #[test]
-    fn a_closed_day_may_have_unknown_rows_after_it_was_out_of_the_guards_reach() {
+    fn a_day_may_have_unknown_rows_after_it_was_out_of_the_guards_reach() {
         cases! {
             given facts = Facts::guarded();
             check defects(&facts);
 
-            facts.day(21).attach_version = "121:2".into() => [UnknownRows];
-            facts.day(21).guard_version = Some("2".into()) => [UnknownRows];
-            facts.table.partitions.push(partition(17)) => [UnknownRows];
-            facts.day(22).attach_version = "122:2".into() => [];
-            { facts.day(21).attach_version.clear(); facts.day(21).is_detach_pending = true } => [];
+            facts.attach(21) => [UnknownRows];
+            facts.attach(22) => [UnknownRows];
+            facts.attach(21).is_empty = true => [];
             facts.restore() => [];
-            // Builds have failed until all partitions that the filter knew had expired.
-            facts.table.partitions = vec![partition(17), partition(30)] => [UnknownRows];
         }
     }
 }

@@ -93,6 +93,7 @@ fn simulate_action(action: &Action, inbox: &mut Inbox, now: DateTime<Utc>) {
         | Action::Analyze(_)
         | Action::RemoveFilter { .. }
         | Action::SetPrivileges
+        | Action::RecordAttachments
         | Action::Adjust { .. }
         | Action::RepairGuard
         | Action::ResetGuard { .. }

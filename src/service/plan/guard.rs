@@ -7,7 +7,7 @@ use chrono::{DateTime, TimeDelta, Utc};
 use super::{Action, Phase, Step};
 use crate::service::{
     format,
-    inbox::{BYPASSED, Day, Inbox, Range},
+    inbox::{BYPASSED, Day, Inbox, NewAttachments, Range},
 };
 
 /// How long after midnight UTC a run may close the previous day to inserts.
@@ -43,6 +43,18 @@ pub(super) fn open(inbox: &Inbox, earlier: &[Step], now: DateTime<Utc>) -> Optio
     let last_day = format::date(days.last_day.start());
     let reason = format!("allow inserts to use the partitions up to and including {last_day}");
     Some(Step::new(inbox, Phase::Open, Action::Open(days), reason))
+}
+
+/// Plans to record the harmless attachments, before their tables get rows and look suspect.
+pub(super) fn record_attachments(inbox: &Inbox) -> Option<Step> {
+    let table = &inbox.parent;
+    if NewAttachments::of(table).harmless.is_empty() || !table.can_record_attachments() {
+        return None;
+    }
+
+    let reason = "these tables have no rows that bypassed the guard trigger";
+    let action = Action::RecordAttachments;
+    Some(Step::new(inbox, Phase::Configure, action, reason))
 }
 
 /// Plans a reset after a clock jump, a restore, unchecked inserts, or an insert into a future day.
@@ -83,7 +95,7 @@ fn reason_to_distrust_filter(
     }
 
     let filter = guard.filter.as_ref()?;
-    if filter.is_restored(&inbox.parent.partitions) {
+    if filter.is_restored(&inbox.parent) {
         return Some(
             "the duplicate filter was built before the inbox was restored, and must be \
              rebuilt for the restored partitions",
@@ -198,6 +210,18 @@ mod tests {
             facts.conditions.now = at(21, 0) => None;
             facts.conditions.now = at(20, 0) => Some(Action::ResetGuard { reopen: Some(day(20)) });
             facts.conditions.now = at(10, 0) => None;
+        }
+    }
+
+    #[test]
+    fn an_attached_table_is_recorded_if_it_is_empty_and_needs_a_repair_if_it_has_rows() {
+        cases! {
+            given facts = Facts::guarded();
+            check facts.plan();
+
+            facts.attach(21).is_empty = true => "record the attached tables";
+            facts.attach(23) => "repair the guard trigger";
+            { facts.attach(21).is_empty = true; facts.conditions.is_paused = true } => "";
         }
     }
 

@@ -16,7 +16,8 @@ use crate::service::inbox::{GuardState, Inbox, Stage};
 /// 4. Partitions cover today and the next `ahead` days without a gap. For UUIDv7 ids they also
 ///    reach back by `retention`, but a partition that was removed is never created again.
 /// 5. Partitions and the guard are repaired. A damaged guard gets no other step. An intact guard is
-///    reset after a restore, or if a clock or an insert was far in the future.
+///    reset after a restore, or if a clock or an insert was far in the future. A table that
+///    somebody has attached is recorded if it is empty, and damages the guard if it has rows.
 /// 6. The days that follow today without a gap are opened for inserts.
 /// 7. A partition is removed if it has inboxd's comment and no hold, every run during
 ///    `removal_delay` found it expired, and the clocks of host and database agree. Its retention
@@ -40,6 +41,7 @@ pub(crate) fn plan(inbox: &Inbox, conditions: Conditions) -> Vec<Step> {
     steps.extend(store_policy(inbox));
     steps.extend(reattach(inbox, conditions));
     steps.extend(repair::privileges(inbox));
+    steps.extend(guard::record_attachments(inbox));
 
     if !inbox.is_pinned() {
         steps.extend(create::create(inbox, conditions));

@@ -85,6 +85,7 @@ impl Step {
 
             Action::Upgrade
             | Action::StorePolicy
+            | Action::RecordAttachments
             | Action::Open(_)
             | Action::Close { .. }
             | Action::RemoveFilter { .. }
@@ -137,6 +138,8 @@ pub(crate) enum Action {
     StorePolicy,
     Create(Target),
     Attach(Target),
+    /// Record that the attached tables have no rows that bypassed the guard.
+    RecordAttachments,
     /// Let the default of `inbox_day` choose these days.
     Open(OpenDays),
     /// Close the days before `until` to inserts, and add hashes of their keys to the filter table.
@@ -176,7 +179,7 @@ pub(crate) enum Action {
     RepairCtidCheck,
     /// Rebuild a partition's unique index on the message key.
     RestoreKey(Target),
-    /// Count the keys that are stored in two days.
+    /// Count the keys that are stored twice.
     CountDoubled,
 }
 
@@ -188,6 +191,7 @@ impl Action {
             Self::StorePolicy => "store the policy of",
             Self::Create(_) => "create",
             Self::Attach(_) => "attach",
+            Self::RecordAttachments => "record the attached tables of",
             Self::Open(_) => "open the upcoming partitions of",
             Self::Close { .. } => "build the duplicate filter of",
             Self::RemoveFilter { .. } => "remove the old duplicate filter",
@@ -231,7 +235,7 @@ impl From<&Partition> for Target {
 pub(crate) enum Phase {
     /// Replace the functions of an older revision, so that the other steps meet the current ones.
     Upgrade,
-    /// Store the policy, and set privileges.
+    /// Store the policy, set privileges, and record attachments.
     Configure,
     /// Create or attach the days that inserts need.
     Provide,

@@ -9,7 +9,7 @@ mod trigger;
 pub(crate) use self::{
     parent::{Citus, Column, DAY_COLUMN, Function, OwnObjects, Owner, Parent},
     publication::Publication,
-    relation::{Descendant, Grant, Index, Relation, ReplicaIdentity, TableObject},
+    relation::{Attachment, Descendant, Grant, Index, Relation, ReplicaIdentity, TableObject},
     role::{RoleFacts, SessionSetting},
     trigger::Trigger,
 };

@@ -5,8 +5,8 @@ use std::collections::BTreeSet;
 use serde::Deserialize;
 
 use super::{
-    Descendant, Grant, Index, Publication, Relation, ReplicaIdentity, RoleFacts, TableObject,
-    Trigger,
+    Attachment, Descendant, Grant, Index, Publication, Relation, ReplicaIdentity, RoleFacts,
+    TableObject, Trigger,
 };
 use crate::service::inbox::{
     Day, GuardState, Identifier, ObjectNames, PartitionBy, QualifiedName, Range, StoredPolicy,
@@ -70,6 +70,12 @@ pub(crate) struct Parent {
     pub(crate) objects: Option<OwnObjects>,
     pub(crate) partitions: Vec<Relation>,
     pub(crate) descendants: Vec<Descendant>,
+    /// The table's oid and the transaction that created it. A restore or `pg_upgrade` changes it.
+    pub(crate) table_version: String,
+    /// The `xmin` of the table's guard trigger.
+    pub(crate) guard_version: Option<String>,
+    /// The tables that store the rows, without those whose detach has begun.
+    pub(crate) attachments: Vec<Attachment>,
 }
 
 impl Parent {
@@ -117,6 +123,23 @@ impl Parent {
     pub(crate) fn guard_function(&self) -> Option<&Function> {
         let objects = self.objects.as_ref()?;
         objects.function(&objects.names.guard())
+    }
+
+    /// The function behind the default of `inbox_day`.
+    pub(crate) fn day_function(&self) -> Option<&Function> {
+        let objects = self.objects.as_ref()?;
+        objects.function(&objects.names.day_function())
+    }
+
+    /// Whether the owner can write the record of checked attachments. If not, there is a defect.
+    pub(crate) fn can_record_attachments(&self) -> bool {
+        self.day_function()
+            .is_some_and(|function| function.owner == self.owner.name)
+    }
+
+    /// Whether a table got its guard trigger together with the inbox, and nobody has touched it.
+    pub(crate) fn has_guarded_from_start(&self, attachment: &Attachment) -> bool {
+        attachment.guard_version == self.guard_version
     }
 
     /// The state in the comment on the guard's function. `None` if it is missing or unreadable.

@@ -66,8 +66,7 @@ impl Relation {
         PartitionMarker::parse(self.comment.as_ref()?)
     }
 
-    /// A version string that changes when the partition is re-attached or its guard trigger is
-    /// disabled. In both cases, rows may have been added without the check for duplicates.
+    /// The partition's version, as [`Attachment::version`] is that of a table with rows.
     pub(crate) fn attachment(&self) -> String {
         let guard_version = self.guard_version.as_deref().unwrap_or_default();
         format!("{}/{guard_version}", self.attach_version)
@@ -157,6 +156,24 @@ pub(crate) enum ReplicaIdentity {
     #[default]
     #[serde(rename = "d")]
     Default,
+}
+
+/// A table that stores rows of an inbox: a partition, or a sub-partition at any level.
+#[derive(Debug, Clone, Default, Deserialize)]
+pub(crate) struct Attachment {
+    pub(crate) oid: u32,
+    pub(crate) name: QualifiedName,
+    /// The oid of the inbox's partition that is this table, or contains it.
+    pub(crate) partition: u32,
+    /// Changes when the table or one above it is attached, and when its guard trigger is disabled
+    /// or enabled.
+    pub(crate) version: String,
+    /// The `xmin` of the table's guard trigger.
+    pub(crate) guard_version: Option<String>,
+    pub(crate) is_guard_disabled: bool,
+    /// Whether inboxd has looked into the table and found no row. It looks only into suspect ones.
+    #[serde(skip)]
+    pub(crate) is_empty: bool,
 }
 
 /// A partition at any level, or a filter table. Direct reads of it skip the inbox's row security.

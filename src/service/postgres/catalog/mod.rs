@@ -1,6 +1,7 @@
 //! Reads PostgreSQL's catalog and statistics with the queries of `sql/catalog`. It changes nothing.
 
 pub(crate) mod blockers;
+mod empty_tables;
 mod server;
 pub(crate) mod stalls;
 pub(crate) mod statistics;

@@ -3,6 +3,7 @@
 use serde::Deserialize;
 use serde_json::{Value, json};
 
+use super::empty_tables;
 use crate::service::{
     error::{Error, ErrorKind, Result},
     inbox::{Parent, QualifiedName, RoleFacts},
@@ -41,6 +42,9 @@ pub(crate) async fn tables(session: &mut Session, names: &[QualifiedName]) -> Re
             break;
         }
         candidates = again;
+    }
+    for table in &mut candidates.tables {
+        empty_tables::find(session, table).await?;
     }
     Ok(candidates)
 }

@@ -38,6 +38,9 @@ pub(crate) fn create_sql(inbox: &Inbox, settings: &Settings, today: Day) -> Scri
     statements.extend(triggers::create_ctid_check_sql(inbox));
     statements.extend(triggers::create_change_function_sql(inbox));
     statements.extend(partitions::create_day_sql(inbox, today));
+    if inbox.partition_by == PartitionBy::InboxDay {
+        statements.push(guard::attachments::record_all_sql(inbox));
+    }
     statements.extend(comments::store_policy_sql(inbox));
     statements.extend(keep_while::compile_sql(inbox, settings.condition()));
     Script::transaction(Role::owner(&inbox.parent.owner), statements)

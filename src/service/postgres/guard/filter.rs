@@ -64,7 +64,8 @@ pub(crate) async fn build_next(session: &mut Session, inbox: &Inbox) -> Result<(
         number,
         buckets: next.buckets,
         until: next.until,
-        attachments: guard.parent.attached().map(Relation::attachment).collect(),
+        table_version: Some(guard.parent.table_version.clone()),
+        attachments: Vec::new(),
         latest_day,
         stored_segments: next.segments,
         missing_buckets: base.map_or(0, |base| base.missing_buckets),
@@ -79,7 +80,7 @@ pub(crate) async fn build_next(session: &mut Session, inbox: &Inbox) -> Result<(
     Ok(())
 }
 
-/// Returns the current filter, unless it is damaged or may lack rows of the days that it covers.
+/// Returns the current filter, unless it is damaged or was restored.
 fn filter_to_copy(guard: &Guard) -> Option<&Filter> {
     let current = guard.state.filter.as_ref()?;
     let parent = &guard.parent;
@@ -89,8 +90,7 @@ fn filter_to_copy(guard: &Guard) -> Option<&Filter> {
     // Without its index, the copy would scan the whole table for each bucket.
     let is_damaged =
         table.index_count == 0 || table.marker().is_some_and(|marker| marker.is_damaged);
-    let misses_rows = parent.partitions.iter().any(|day| current.misses(day));
-    (!is_damaged && !misses_rows).then_some(current)
+    (!is_damaged && !current.is_restored(parent)).then_some(current)
 }
 
 /// Finds the partitions that exist now. `inbox` knows the detached ones, but it still lists those

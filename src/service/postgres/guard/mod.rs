@@ -1,6 +1,7 @@
 //! Installs and updates the guard, the trigger that finds duplicates across partitions. Its code
 //! (`sql/guard/guard.sql`) and its state (`inbox/guard_state.rs`) change in one transaction.
 
+pub(crate) mod attachments;
 pub(super) mod filter;
 mod install;
 mod segment_sql;

@@ -4,6 +4,7 @@
 #![deny(clippy::wildcard_enum_match_arm)]
 
 mod properties;
+mod record_attachments;
 mod store_policy;
 mod upgrade;
 mod days {
@@ -53,6 +54,7 @@ pub(crate) fn properties(action: &Action, inbox: &Inbox) -> Properties {
         Action::StorePolicy => store_policy::properties(inbox),
         Action::Create(_) => create::PROPERTIES,
         Action::Attach(day) => attach::properties(inbox, day),
+        Action::RecordAttachments => record_attachments::PROPERTIES,
         Action::Open(_) => open::PROPERTIES,
         Action::Close { .. } => close::PROPERTIES,
         Action::RemoveFilter { .. } => remove_filter::PROPERTIES,
@@ -110,6 +112,7 @@ async fn apply_once(session: &mut Session, action: &Action, inbox: &Inbox) -> Re
         Action::StorePolicy => store_policy::apply(session, inbox).await,
         Action::Create(day) => create::apply(session, inbox, day).await,
         Action::Attach(day) => attach::apply(session, inbox, day).await,
+        Action::RecordAttachments => record_attachments::apply(session, inbox).await,
         Action::Open(days) => open::apply(session, inbox, *days).await,
         Action::Close { until } => close::apply(session, inbox, *until).await,
         Action::RemoveFilter { table } => remove_filter::apply(session, inbox, table).await,

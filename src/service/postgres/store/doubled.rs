@@ -27,7 +27,7 @@ pub(crate) fn request_count_sql(inbox: &Inbox) -> Sql {
     )
 }
 
-/// Gives up a count that is due.
+/// Records that no count is due any longer.
 pub(crate) fn cancel_count_sql(inbox: &Inbox) -> Sql {
     sql!(
         "update inboxd.inboxes set is_count_due = false where id = {id}",
@@ -35,10 +35,11 @@ pub(crate) fn cancel_count_sql(inbox: &Inbox) -> Sql {
     )
 }
 
-/// Stores the result of a count. It replaces the result of an earlier one.
+/// Stores the result of a count, unless a higher one has not been acknowledged yet. The rows of
+/// that one may have expired or been deleted since.
 pub(crate) fn save_count_sql(inbox: &Inbox, messages: i64) -> Sql {
     sql!(
-        "update inboxd.inboxes set is_count_due = false, doubled_messages = {messages}
+        "update inboxd.inboxes set doubled_messages = greatest(doubled_messages, {messages})
          where id = {id}",
         messages,
         id = inbox.stored.id,

@@ -8,10 +8,11 @@ use crate::service::{
     inbox::Inbox,
     plan::Target,
     postgres::{
-        History, Part, Properties, Session, Sql, WaitsFor,
+        History, Part, Properties, Role, Session, Sql, WaitsFor,
         ddl::{lock_limits, partitions},
-        sql,
-        steps::repairs::reset_guard,
+        guard::{Guard, attachments},
+        scan_limit, sql,
+        store::doubled,
     },
 };
 
@@ -36,26 +37,49 @@ pub(crate) fn properties(inbox: &Inbox, target: &Target) -> Properties {
     }
 }
 
+/// Attaches the partition. Its rows may have bypassed the guard, so if it has any, the same
+/// transaction discards the filter and requests a count of doubled messages.
 pub(crate) async fn apply(session: &mut Session, inbox: &Inbox, day: &Target) -> Result<()> {
-    let lock = lock_limits::lock_if_unused_sql(&day.partition);
-    execute_and_attach(session, inbox, day, lock).await
+    let mut statements = lock_limits::lock_if_unused_sql(&day.partition);
+
+    // A damaged guard must not be saved. Its repair follows, and deals with the rows.
+    let is_guard_intact = inbox.guard.is_some() && inbox.guard_defects().next().is_none();
+    let record = if is_guard_intact && has_rows(session, inbox, day).await? {
+        let mut guard = Guard::load(session, inbox.name()).await?;
+        guard.state.filter = None;
+        statements.extend(guard.save_sql());
+        statements.push(doubled::request_count_sql(inbox));
+        Some(attachments::record_partition_sql(inbox, &day.partition))
+    } else {
+        record_if_empty_sql(inbox, day)
+    };
+    execute_and_attach(session, inbox, day, statements, record).await
 }
 
-/// Executes `statements`, and then attaches the partition in the same transaction.
+async fn has_rows(session: &mut Session, inbox: &Inbox, day: &Target) -> Result<bool> {
+    let query = sql!(
+        "select to_json(exists (select from {partition}))",
+        partition = day.partition
+    );
+    let role = Role::owner(&inbox.parent.owner);
+    let limit = scan_limit::of_inbox(session, inbox).await?;
+    session.fetch_json(&role, query, limit).await
+}
+
+/// Records the attachment of an empty partition. `None` if the inbox can keep no such record.
+pub(super) fn record_if_empty_sql(inbox: &Inbox, day: &Target) -> Option<Sql> {
+    let can_record = inbox.parent.can_record_attachments();
+    can_record.then(|| attachments::record_if_empty_sql(inbox, &day.partition))
+}
+
+/// Executes `statements`, attaches the partition and executes `record`, all in one transaction.
 pub(super) async fn execute_and_attach(
     session: &mut Session,
     inbox: &Inbox,
     day: &Target,
     mut statements: Vec<Sql>,
+    record: Option<Sql>,
 ) -> Result<()> {
-    // The filter may lack this partition's messages, so the guard must stop trusting it first.
-    if let Some(filter) = inbox.filter()
-        && filter.covers(day.range)
-    {
-        let day_to_reopen = None;
-        reset_guard::apply(session, inbox, day_to_reopen).await?;
-    }
-
     // An attach locks the default partition exclusively, which could abort a dump.
     if let Some(default) = inbox.parent.default_partition() {
         statements.push(lock_limits::yield_to_dump_sql(&default.name, inbox.name()));
@@ -76,5 +100,6 @@ pub(super) async fn execute_and_attach(
             partition
         ),
     ]);
+    statements.extend(record);
     lock_limits::execute(session, inbox, Part::Transaction(statements)).await
 }

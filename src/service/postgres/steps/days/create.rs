@@ -19,5 +19,6 @@ pub(crate) const PROPERTIES: Properties = Properties {
 
 pub(crate) async fn apply(session: &mut Session, inbox: &Inbox, day: &Target) -> Result<()> {
     let create = partitions::create_sql(day, inbox);
-    attach::execute_and_attach(session, inbox, day, create).await
+    let record = attach::record_if_empty_sql(inbox, day);
+    attach::execute_and_attach(session, inbox, day, create, record).await
 }

@@ -6,7 +6,7 @@
 use crate::service::{
     error::Result,
     format,
-    inbox::Inbox,
+    inbox::{Day, Inbox},
     postgres::{
         Event, EventKind, History, Level, Properties, Session, Sql, WaitsFor,
         guard::{Guard, writers},
@@ -40,29 +40,57 @@ pub(crate) async fn apply(session: &mut Session, inbox: &Inbox) -> Result<()> {
 
     let statements = vec![
         doubled::save_count_sql(inbox, messages),
+        doubled::cancel_count_sql(inbox),
         count_event(inbox, messages).insert_sql(),
     ];
     store::write(session, statements).await
 }
 
-/// Returns the query that lists each key that is stored in two days, with its first and last day.
+/// Returns the query that lists each key that is stored twice, with its first and last day.
 ///
-/// A key with a null is always new, so it is left out. So are the rows of an adopted table that had
-/// no unique key, because that table may have had a message twice before inboxd came.
+/// A key with a null is always new, so it is left out. So are the original rows of an adopted table
+/// that had no unique key, because that table may have had a message twice before inboxd came.
 pub(crate) fn doubled_messages_sql(inbox: &Inbox) -> Sql {
     let key = inbox.key.names();
-    let mut conditions = vec![sql!("row({key}) is not null", key)];
-    if let Some(day) = inbox.first_day_after_keyless_table() {
-        conditions.push(sql!("inbox_day >= {day}", day));
+    let mut is_compared = sql!("row({key}) is not null", key);
+    let mut is_doubled = sql!("count(*) > 1");
+    if let Some((day, later_tables)) = keyless_part(inbox) {
+        let is_new = if later_tables.is_empty() {
+            sql!("inbox_day >= {day}", day)
+        } else {
+            sql!(
+                "(inbox_day >= {day} or tableoid in ({later_tables}))",
+                day,
+                later_tables
+            )
+        };
+        is_compared = Sql::join([is_compared, is_new], " and ");
+        is_doubled = sql!("{is_doubled} and max(inbox_day) >= {day}", is_doubled, day);
     }
 
     sql!(
-        "select {key}, min(inbox_day), max(inbox_day) from {inbox} where {conditions} \
-         group by {key} having min(inbox_day) < max(inbox_day)",
+        "select {key}, min(inbox_day), max(inbox_day) from {inbox} where {is_compared} \
+         group by {key} having {is_doubled}",
         key,
         inbox = inbox.name(),
-        conditions = Sql::join(conditions, " and "),
+        is_compared,
+        is_doubled,
     )
+}
+
+/// For an adopted table without a unique key, returns the first day after it, and the oids of the
+/// tables that were attached beneath it after the adoption.
+fn keyless_part(inbox: &Inbox) -> Option<(Day, Vec<u32>)> {
+    let keyless = inbox.keyless_table()?;
+    let end = keyless.range()?.to.instant()?;
+
+    let parent = &inbox.parent;
+    let later_tables = parent
+        .attachments
+        .iter()
+        .filter(|table| table.partition == keyless.oid && !parent.has_guarded_from_start(table))
+        .map(|table| table.oid);
+    Some((Day::containing(end), later_tables.collect()))
 }
 
 fn count_event(inbox: &Inbox, messages: i64) -> Event {

@@ -75,6 +75,11 @@ pub(crate) fn repair_guard_sql(inbox: &Inbox, today: Day) -> Script {
     }
     statements.extend(blocking_readers);
     statements.extend(blocking_writers);
+    // Only these defects make a count due. Otherwise a table that was attached since the
+    // observation must stay unrecorded, so that the next observation finds it.
+    if inbox.guard_defects().any(GuardDefect::can_double_messages) {
+        statements.push(guard::attachments::record_all_sql(inbox));
+    }
 
     Script::transaction(Role::owner(&inbox.parent.owner), statements)
 }

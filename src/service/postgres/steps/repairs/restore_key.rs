@@ -1,18 +1,21 @@
 //! Step: rebuilds the unique index of a partition, because somebody has dropped it.
 //!
 //! The build blocks no insert. It fails if there are duplicate rows, which only an operator may
-//! remove. Making the index the primary key then blocks inserts for up to 100 ms.
+//! remove. The step counts them, because no later count could. Making the index the primary key
+//! blocks inserts for up to 100 ms.
 
 use crate::service::{
     error::Result,
+    format,
     inbox::{Identifier, Inbox, QualifiedName},
     plan::Target,
     postgres::{
-        History, Part, Properties, Role, Script, Session, WaitsFor,
+        Event, EventKind, History, Level, Part, Properties, Role, Script, Session, WaitsFor,
         ddl::lock_limits::{self, LockMode},
         retries, scan_limit,
         script::LOCK_TIMEOUT,
         sql,
+        store::{self, doubled},
     },
 };
 
@@ -31,7 +34,12 @@ pub(crate) async fn apply(session: &mut Session, inbox: &Inbox, target: &Target)
     // Keep the suffix short, or long names lose their date and two partitions' indexes collide.
     let index = day.with_suffix("key");
 
-    build_index(session, inbox, day, &index).await?;
+    if let Err(error) = build_index(session, inbox, day, &index).await {
+        if error.is_unique_violation() {
+            count_doubled(session, inbox, day).await?;
+        }
+        return Err(error);
+    }
 
     // Logical replication needs a primary key to publish the guard's updates of duplicate rows.
     if !inbox.key.is_nullable() && !has_primary_key(inbox, day) {
@@ -68,6 +76,34 @@ async fn build_index(
         let _ = session.execute(&clean_up).await;
     }
     result
+}
+
+/// Counts the messages that the day has stored twice, and reports them if their number has grown.
+/// More can follow until an operator deletes the surplus rows, so the number is a lower bound.
+async fn count_doubled(session: &mut Session, inbox: &Inbox, day: &QualifiedName) -> Result<()> {
+    let query = sql!(
+        "select to_json(count(*)) from (
+           select from {day} where row({key}) is not null group by {key} having count(*) > 1
+         ) as doubled",
+        day,
+        key = inbox.key.names(),
+    );
+    let messages: i64 = scan_limit::fetch_json(session, &inbox.parent, query).await?;
+    if messages <= inbox.doubled.messages {
+        return Ok(());
+    }
+
+    let description = format!(
+        "Without its unique index, {} has accepted at least {} twice",
+        day.name,
+        format::count(messages, "message")
+    );
+    let event = Event {
+        level: Level::Warning,
+        ..Event::new(EventKind::Count, Some(inbox.name()), description)
+    };
+    let statements = vec![doubled::save_count_sql(inbox, messages), event.insert_sql()];
+    store::write(session, statements).await
 }
 
 fn has_primary_key(inbox: &Inbox, day: &QualifiedName) -> bool {
