@@ -16,6 +16,9 @@ pub(crate) struct Error {
     pub(crate) hint: Option<String>,
     /// `None` if the error did not come from PostgreSQL.
     pub(crate) sqlstate: Option<String>,
+    /// Whether consumers may have queued behind the failed statement for a raised lock timeout.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) has_blocked_consumers: bool,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize, Serialize)]
@@ -63,6 +66,7 @@ impl Error {
             detail: None,
             hint: None,
             sqlstate: None,
+            has_blocked_consumers: false,
         }
     }
 
@@ -164,6 +168,7 @@ impl From<&PgDatabaseError> for Error {
             detail: error.detail().map(str::to_owned),
             hint: error.hint().map(str::to_owned),
             sqlstate: Some(error.code().to_owned()),
+            has_blocked_consumers: false,
         }
     }
 }

@@ -22,10 +22,10 @@ const LAST_DAY_GROWS: &str = "Inserts continue to work. New messages go into the
 const MESSAGES_UNAFFECTED: &str = "Messages are not affected.";
 const NONE_FOR_TODAY: &str = "no partition for today";
 const REMOVE_CAUSE: &str = "Fix the cause of the error. The next maintenance run will try again.";
-const ALLOW_LONGER_WAIT: &str = "The next maintenance run will try again. If the consumers' \
-    transactions overlap so that one is always open, set schedule.lock_timeout to more than the \
-    duration of the longest transaction. Inserts can then be blocked for that long, because they \
-    queue behind inboxd's lock request.";
+const ALLOW_LONGER_WAIT: &str = "inboxd will try again automatically. If one long transaction is \
+    the cause, end it. If the consumers' transactions overlap so that one is always open, set \
+    schedule.lock_timeout to more than the duration of the longest transaction. Inserts can then \
+    be blocked for that long, because they queue behind inboxd's lock request.";
 
 /// The steps that are due for one inbox, and what became of them in the last run.
 pub(super) struct DueSteps<'a> {

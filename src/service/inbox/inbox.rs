@@ -7,8 +7,8 @@ use chrono::{DateTime, Utc};
 use super::{
     BYPASSED, Bound, Column, DAY_COLUMN, Day, Defect, Doubled, Filter, FilterProgress, GuardDefect,
     GuardState, Identifier, Key, Loosening, ObjectNames, Owner, Parent, Partition, PartitionBy,
-    Policy, QualifiedName, Range, Relation, RemovalRules, ReplicaIdentity, Safeguards, Settings, Stage,
-    StoredPolicy, marker,
+    Policy, QualifiedName, Range, Relation, RemovalRules, ReplicaIdentity, Safeguards, Settings,
+    Stage, StoredPolicy, marker,
 };
 
 /// Everything that the planner and the health checks know about one inbox.

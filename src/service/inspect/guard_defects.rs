@@ -4,8 +4,8 @@ use super::{FixedFunction, functions};
 use crate::service::{
     format,
     inbox::{
-        BYPASSED, Filter, GuardDefect, GuardState, Key, NewAttachments, ObjectNames,
-        OwnObjects, Parent, PartitionMarker, Relation, Trigger,
+        BYPASSED, Filter, GuardDefect, GuardState, Key, NewAttachments, ObjectNames, OwnObjects,
+        Parent, PartitionMarker, Relation, Trigger,
     },
 };
 

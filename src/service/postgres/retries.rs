@@ -30,8 +30,9 @@ impl Attempt for Script {
     }
 }
 
-/// Makes an attempt, and up to `retries` more while it fails with [`ErrorKind::Busy`]. If the last
-/// one is blocked too, its error names the transactions of the kind `waits_for` that block it.
+/// Makes an attempt, and up to `retries` more while it fails with [`ErrorKind::Busy`], but none
+/// after one that has blocked consumers for long. If the last one is blocked too, its error names
+/// the transactions of the kind `waits_for` that block it.
 pub(crate) async fn while_busy<Work: Attempt>(
     session: &mut Session,
     work: &Work,
@@ -46,7 +47,7 @@ pub(crate) async fn while_busy<Work: Attempt>(
             Err(error) if error.kind == ErrorKind::Busy => error,
             result => return result,
         };
-        if retries_left == 0 {
+        if retries_left == 0 || error.has_blocked_consumers {
             // A `nowait` lock fails at once. Without a minimum, every short transaction is named.
             let waited = start.elapsed().max(RETRY_DELAY);
             return Err(blockers::explain(session, parent, waits_for, waited, error).await);

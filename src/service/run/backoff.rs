@@ -12,8 +12,9 @@ use chrono::{DateTime, TimeDelta, Utc};
 
 use crate::service::{
     error::{Error, ErrorKind},
+    inbox::Inbox,
     plan::Step,
-    postgres::{Properties, StepRecord, store::runs::Retry},
+    postgres::{Properties, StepRecord, ddl::lock_limits, steps, store::runs::Retry},
 };
 
 /// If a run did not fix what it was started for, the service starts the next one after this delay.
@@ -31,29 +32,37 @@ const LONGEST_URGENT_BACKOFF: TimeDelta = TimeDelta::minutes(8);
 /// A step that timed out faster than this only waited for a lock, so it gets no backoff.
 const LONG_ATTEMPT: Duration = Duration::from_secs(60);
 
+/// After a failed wait for a lock has blocked consumers, the service backs off for this many lock
+/// timeouts. Consumers are then blocked for less than 2% of the time.
+const TIMEOUTS_PER_BLOCKING_WAIT: u32 = 60;
+
 /// When to retry a failed step. `None` if the attempt was cheap, so the next run may retry it.
 pub(crate) fn retry_after_failure(
     step: &Step,
-    properties: &Properties,
+    inbox: &Inbox,
     error: &Error,
     took: Duration,
     last_run: &[StepRecord],
     now: DateTime<Utc>,
 ) -> Option<Retry> {
-    if !was_costly(properties, error, took) {
-        return None;
-    }
-
-    let longest = if properties.reads_whole_days {
-        LONGEST_BACKOFF
-    } else {
-        LONGEST_URGENT_BACKOFF
-    };
+    let properties = steps::properties(&step.action, inbox);
     let earlier_failures = find_retry(step, last_run).map_or(0, |(_, retry)| retry.failures);
-    let backoff = FIRST_BACKOFF * 2_i32.pow(earlier_failures.min(MAX_DOUBLINGS));
+
+    let after_cost = was_costly(&properties, error, took).then(|| {
+        let longest = if properties.reads_whole_days {
+            LONGEST_BACKOFF
+        } else {
+            LONGEST_URGENT_BACKOFF
+        };
+        now + longest.min(FIRST_BACKOFF * 2_i32.pow(earlier_failures.min(MAX_DOUBLINGS)))
+    });
+    let after_blocking = error
+        .has_blocked_consumers
+        .then(|| now + lock_limits::short_timeout(inbox) * TIMEOUTS_PER_BLOCKING_WAIT);
+
     Some(Retry {
         failures: earlier_failures.saturating_add(1),
-        at: now + backoff.min(longest),
+        at: after_cost.max(after_blocking)?,
     })
 }
 
@@ -74,9 +83,14 @@ pub(crate) fn failure_in_backoff<'a>(
     last_run: &'a [StepRecord],
     now: DateTime<Utc>,
 ) -> Option<&'a StepRecord> {
-    let (record, retry) = find_retry(step, last_run)?;
+    let (record, _) = find_retry(step, last_run)?;
+    is_in_backoff(record, now).then_some(record)
+}
+
+pub(super) fn is_in_backoff(record: &StepRecord, now: DateTime<Utc>) -> bool {
     // Ignore a retry time beyond the longest backoff: it was set by a clock that was ahead.
-    (now < retry.at && retry.at <= now + LONGEST_BACKOFF).then_some(record)
+    let is_pending = |retry: Retry| now < retry.at && retry.at <= now + LONGEST_BACKOFF;
+    record.retry.is_some_and(is_pending)
 }
 
 /// Finds the record of the same step that has a retry time, and returns it with that retry.

@@ -6,7 +6,7 @@
 use super::record::{self, DoneStep};
 use crate::service::{
     error::{Error, ErrorKind, Result},
-    plan::{Action, Step},
+    plan::Step,
     postgres::{Audit, Event, History, RunRecord, Session, StepRecord, Store, store},
 };
 
@@ -55,14 +55,6 @@ impl Journal {
             error_unless_unreachable(self.write_events(session).await)?;
         }
         Ok(())
-    }
-
-    /// Whether this run has created or attached the table that `removal` would remove.
-    pub(super) fn has_attached_table_of(&self, removal: &Step) -> bool {
-        self.done.iter().any(|DoneStep { step, .. }| {
-            matches!(step.action, Action::Create(_) | Action::Attach(_))
-                && step.table() == removal.table()
-        })
     }
 
     /// Writes the run's remaining events and its row. If the events cannot be written, that becomes

@@ -9,10 +9,12 @@ mod journal;
 mod observe;
 mod passes;
 pub(crate) mod record;
+mod rules;
 pub(crate) mod standbys;
 
 pub(crate) use self::{
     context::Context,
     observe::{Metadata, Observation},
-    passes::{Run, StartedBy, log_progress, run, run_after_repair},
+    passes::{Run, log_progress, run, run_after_repair},
+    rules::StartedBy,
 };

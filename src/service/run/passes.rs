@@ -10,23 +10,23 @@ use std::{
     time::{Duration, Instant},
 };
 
-use chrono::{DateTime, Utc};
 use tokio::time::timeout;
+use uuid::Uuid;
 
 use super::{
     Context, Observation, apply_settings, backoff, control_schema,
     journal::{Journal, error_unless_unreachable},
     record,
-    standbys::{self, Decision, Standbys},
+    rules::{self, Decision, Reason, Situation, StartedBy, find_failure},
+    standbys::{self, Standbys},
 };
 use crate::service::{
     error::{Error, ErrorKind, Result},
     inbox::{Inbox, Settings},
     plan::{self, Action, Phase, Step},
     postgres::{
-        History, Properties, RunRecord, Session, StepRecord, Store, TurnLength, advisory_locks,
-        catalog, steps,
-        store::runs::{Retry, StepOutcome},
+        History, RunRecord, Session, StepRecord, Store, TurnLength, advisory_locks, catalog, steps,
+        store::runs::StepOutcome,
     },
 };
 
@@ -37,29 +37,18 @@ const MAX_PASSES: u32 = 6;
 /// A run that has waited this long for a long turn takes a short one, in case a repair is due.
 const LONG_TURN_WAIT: Duration = Duration::from_secs(60);
 
-/// What has started a run.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum StartedBy {
-    /// The service has found urgent work outside its schedule. The run freezes and removes no day.
-    Service,
-    Schedule,
-    /// The run also retries failed steps whose backoff has not ended.
-    Operator,
-    /// As for an operator, after a command that changes no policy. The run stores no settings,
-    /// and does not wait for a standby.
-    Repair,
-}
+const NOT_TRIED: &str = "this step was not tried, because consumers have already been blocked \
+    while another step waited for a lock in vain";
 
-impl StartedBy {
-    /// Whether a person has asked for the run, so that it ignores the backoff of failed steps.
-    fn is_manual(self) -> bool {
-        matches!(self, Self::Operator | Self::Repair)
-    }
-
-    /// Whether the run may spend time on waiting for the standbys.
-    fn may_wait(self) -> bool {
-        matches!(self, Self::Schedule | Self::Operator)
-    }
+/// What a pass has done, and what it has left.
+#[derive(Default)]
+struct Pass {
+    /// Whether it has tried to build a filter, or to remove a replaced one.
+    has_worked_on_filters: bool,
+    has_tried_other_steps: bool,
+    has_built_filter: bool,
+    /// Whether it has left a removal because the run has to wait for the standbys first.
+    needs_standbys: bool,
 }
 
 /// A maintenance run that has begun. [`Run::finish`] does the work.
@@ -70,6 +59,8 @@ pub(crate) struct Run {
     started_by: StartedBy,
     /// Each step of this run so far, with its outcome.
     steps: Vec<StepRecord>,
+    /// The failed steps with which this run has blocked consumers.
+    blocking_failures: Vec<StepRecord>,
     steps_of_last_run: Vec<StepRecord>,
     /// Whether some work was put off in this turn, because no long turn was free.
     needs_long_turn: bool,
@@ -120,6 +111,7 @@ impl Run {
             context: context.clone(),
             session,
             steps: Vec::new(),
+            blocking_failures: Vec::new(),
             started_by,
             steps_of_last_run: Vec::new(),
             needs_long_turn: false,
@@ -138,7 +130,6 @@ impl Run {
     /// error. `Err` means that the run could not be recorded.
     pub(crate) async fn finish(mut self) -> Result<RunRecord> {
         let worked = self.work_in_turns().await;
-        merge_filter_builds(&mut self.steps);
         let Err(error) = worked else {
             let error = self.store_error;
             return self
@@ -238,33 +229,39 @@ impl Run {
         if self.started_by != StartedBy::Repair {
             self.apply_settings().await?;
         }
-        let observation = self.make_passes().await?;
-        if self.needs_long_turn || self.context.stop.is_cancelled() {
+        let (observation, last_pass) = self.make_passes().await?;
+        if self.needs_long_turn || self.context.stop.is_cancelled() || !self.started_by.may_wait() {
             return Ok(());
         }
-        self.account_for_removals(&observation).await
+
+        // The run waits for the standbys only now, when no other step has to wait with it.
+        if last_pass.needs_standbys {
+            self.standbys.plan_wait(&observation);
+            return Ok(());
+        }
+        let postponed = self.inboxes_with_postponed_removals(&observation);
+        standbys::store_postponements(&mut self.session, &observation, &postponed).await
     }
 
-    /// Makes passes until one has nothing to do, but at most [`MAX_PASSES`]. Returns the
-    /// observation from which the last pass was planned.
+    /// Makes passes until one has nothing to do, but at most [`MAX_PASSES`]. Returns the last pass,
+    /// with the observation from which it was planned.
     ///
-    /// A rebuild of a filter takes one pass for each segment, so that more urgent steps can come
-    /// in between. Those passes do not count, because each brings the rebuild closer to its end.
-    async fn make_passes(&mut self) -> Result<Observation> {
+    /// A rebuild of a large filter takes several passes, so that more urgent steps can come in
+    /// between. Those passes do not count, because each brings the rebuild closer to its end.
+    async fn make_passes(&mut self) -> Result<(Observation, Pass)> {
         let mut passes_left = MAX_PASSES;
         loop {
             let observation = self.context.observe(&mut self.session).await?;
             let stored = record::store_observation(&mut self.session, &self.context, &observation);
             self.store_error = error_unless_unreachable(stored.await)?;
 
-            let steps_before = self.steps.len();
-            self.make_pass(&observation).await?;
-            let new_steps = &self.steps[steps_before..];
-            if !only_builds_filters(new_steps) {
+            let pass = self.make_pass(&observation).await?;
+            if pass.has_tried_other_steps {
                 passes_left -= 1;
             }
-            if new_steps.is_empty() || passes_left == 0 {
-                return Ok(observation);
+            let is_idle = !pass.has_tried_other_steps && !pass.has_worked_on_filters;
+            if is_idle || passes_left == 0 {
+                return Ok((observation, pass));
             }
         }
     }
@@ -286,152 +283,136 @@ impl Run {
         Ok(())
     }
 
-    /// Plans, and applies each step that is due, except for these:
-    ///
-    /// 1. A step that belongs to a change which has already failed in this run.
-    /// 2. A step that waits for the schedule, in a run that the service has started outside it.
-    /// 3. A removal that has to wait for a standby, or of a table that this run has attached.
-    /// 4. A count or a freeze after a step of a filter, whose next step would be more urgent.
-    /// 5. Any step but a removal, if it could end an exposure whose count is not stored as due.
-    /// 6. A step that can take long, until the run has a long turn.
-    async fn make_pass(&mut self, observation: &Observation) -> Result<()> {
-        let mut has_built_filter = false;
+    /// Plans, and applies each due step that [`rules::decide`] allows.
+    async fn make_pass(&mut self, observation: &Observation) -> Result<Pass> {
+        let mut pass = Pass::default();
         for (inbox, step) in due_steps(observation) {
             if self.context.stop.is_cancelled() {
                 break;
             }
-            if find_failure(&self.steps, &step).is_some() {
-                continue;
+
+            let situation = self.situation(inbox, observation, &pass);
+            let standbys = situation.standbys;
+            match rules::decide(&step, &situation) {
+                Decision::Apply => {}
+                Decision::ApplyInLongTurn => {
+                    if !self.try_long_turn() {
+                        continue;
+                    }
+                }
+                Decision::Skip(reason) => {
+                    tracing::debug!(?reason, "did not {step}");
+                    pass.needs_standbys |= matches!(reason, Reason::StandbysNotChecked);
+                    if let Some(record) = self.record_of_skipped(step, &reason) {
+                        self.record(record);
+                    }
+                    continue;
+                }
             }
-            if step.phase.waits_for_schedule() && self.started_by == StartedBy::Service {
-                self.carry_over_last_failure(&step);
-                continue;
+
+            if step.phase.removes() {
+                standbys.warn_if_forced(&step);
             }
-            if step.phase.removes() && !self.may_remove(&step, inbox, observation) {
-                continue;
+            let record = self.apply_step(step, inbox).await?;
+            pass.note(&record);
+            if record.has_blocked_consumers() {
+                self.blocking_failures.push(record.clone());
             }
-            if step.phase > Phase::RemoveFilter && has_built_filter {
-                continue;
-            }
-            let is_count_unstored = self.store_error.is_some() && self.context.is_uncounted(inbox);
-            if is_count_unstored && !step.phase.removes() {
-                continue;
-            }
-            if can_take_long(&step, inbox) && !self.try_long_turn() {
-                continue;
-            }
-            let record = self.apply_step(step, inbox, observation.now).await?;
-            has_built_filter |= is_filter_build(&record.step) && record.error().is_none();
-            self.steps.push(record);
+            self.record(record);
         }
-        Ok(())
+        Ok(pass)
     }
 
-    fn may_remove(&self, removal: &Step, inbox: &Inbox, observation: &Observation) -> bool {
-        if self.journal.has_attached_table_of(removal) {
-            return false;
-        }
-        match self.standbys.decide(observation, inbox) {
-            Decision::Remove => true,
-            Decision::Wait | Decision::Postpone => false,
-            Decision::Force => {
-                tracing::warn!(
-                    "{removal}: this step cannot be postponed any longer, and proceeds although a \
-                     standby is busy. When the standby replays the step's exclusive lock, it may \
-                     cancel a query or a dump"
-                );
-                true
-            }
+    fn situation<'a>(
+        &'a self,
+        inbox: &'a Inbox,
+        observation: &'a Observation,
+        pass: &Pass,
+    ) -> Situation<'a> {
+        Situation {
+            started_by: self.started_by,
+            now: observation.now,
+            inbox,
+            inboxes: &observation.inboxes,
+            steps_so_far: &self.steps,
+            blocking_failures: &self.blocking_failures,
+            steps_of_last_run: &self.steps_of_last_run,
+            standbys: self.standbys.decide(observation, inbox),
+            has_built_filter: pass.has_built_filter,
+            is_count_unstored: self.store_error.is_some() && self.context.is_uncounted(inbox),
         }
     }
 
-    /// Deals with the removals that the passes have left because of a standby. The run either waits
-    /// for the standbys now, when no other step has to wait with it, or records the postponement.
-    async fn account_for_removals(&mut self, observation: &Observation) -> Result<()> {
-        let mut removals = due_steps(observation);
-        removals
-            .retain(|(_, step)| step.phase.removes() && !self.journal.has_attached_table_of(step));
-
-        // The inboxes whose time of waiting keeps counting after this run.
-        let mut waiting = HashSet::new();
-        for (inbox, step) in removals {
-            let error = find_failure(&self.steps, &step).and_then(StepRecord::error);
-            let has_met_lock = error.is_some_and(|error| error.kind == ErrorKind::Busy);
-            match self.standbys.decide(observation, inbox) {
-                Decision::Wait if !self.started_by.may_wait() => {
-                    self.carry_over_last_failure(&step);
-                }
-                Decision::Wait if error.is_none() => self.standbys.plan_wait(observation),
-                Decision::Postpone => {
-                    waiting.insert(inbox.stored.id);
-                    self.record_postponed(step);
-                }
-                // The next run tries again at once, and not after another whole postponement.
-                Decision::Force if has_met_lock => {
-                    waiting.insert(inbox.stored.id);
-                }
-                Decision::Wait | Decision::Force | Decision::Remove => {}
-            }
-        }
-
-        if self.standbys.is_wait_due() || !self.started_by.may_wait() {
-            return Ok(());
-        }
-        standbys::store_postponements(&mut self.session, observation, &waiting).await
-    }
-
-    /// Records a removal as postponed. An earlier failure is recorded instead if there is one, so
-    /// that the postponement does not hide it.
-    fn record_postponed(&mut self, step: Step) {
-        self.carry_over_last_failure(&step);
-        if find_failure(&self.steps, &step).is_none() {
-            self.steps.push(StepRecord {
+    /// The record of a step that was not tried, if it needs one. The step's last failure is carried
+    /// over, so that its warning lasts until the next attempt.
+    fn record_of_skipped(&self, step: Step, reason: &Reason) -> Option<StepRecord> {
+        let last_failure = find_failure(&self.steps_of_last_run, &step).cloned();
+        match reason {
+            Reason::LeftToScheduledRun => last_failure,
+            Reason::StandbyIsBusy => last_failure.or(Some(StepRecord {
                 step,
                 outcome: StepOutcome::Postponed,
                 retry: None,
-            });
+            })),
+            Reason::InBackoff(failure) => Some((*failure).clone()),
+            Reason::BlockingBudgetSpent(failure) => Some(StepRecord {
+                step,
+                outcome: StepOutcome::Failed(Error {
+                    message: NOT_TRIED.into(),
+                    sqlstate: None,
+                    ..failure.error()?.clone()
+                }),
+                retry: failure.retry,
+            }),
+            Reason::ChangeHasFailed
+            | Reason::JustAttached
+            | Reason::StandbysNotChecked
+            | Reason::FilterComesFirst
+            | Reason::CountNotStored => None,
         }
     }
 
-    /// Records the last run's failure of a step that this run does not try, so that its warning
-    /// lasts until the next attempt.
-    fn carry_over_last_failure(&mut self, step: &Step) {
-        if find_failure(&self.steps, step).is_none()
-            && let Some(failure) = find_failure(&self.steps_of_last_run, step)
-        {
-            self.steps.push(failure.clone());
-        }
+    /// Adds a record. It replaces that of an earlier pass if the step was postponed then, or if it
+    /// continues the build of a filter.
+    fn record(&mut self, record: StepRecord) {
+        self.steps.retain(|earlier| {
+            let is_provisional =
+                is_filter_build(&earlier.step) || matches!(earlier.outcome, StepOutcome::Postponed);
+            !is_provisional || earlier.step != record.step
+        });
+        self.steps.push(record);
     }
 
-    /// Applies a step. For a step in backoff, it returns the last failure instead, so that health
-    /// checks keep reporting it. A failure of the step is in the returned record. `Err` means that
-    /// the database is unreachable, and ends the run.
-    async fn apply_step(
-        &mut self,
-        step: Step,
-        inbox: &Inbox,
-        now: DateTime<Utc>,
-    ) -> Result<StepRecord> {
-        if !self.started_by.is_manual()
-            && let Some(record) = backoff::failure_in_backoff(&step, &self.steps_of_last_run, now)
-        {
-            return Ok(record.clone());
+    /// The inboxes whose time of waiting for a standby keeps counting after this run.
+    fn inboxes_with_postponed_removals(&self, observation: &Observation) -> HashSet<Uuid> {
+        let mut postponed = HashSet::new();
+        for (inbox, step) in due_steps(observation) {
+            let error = find_failure(&self.steps, &step).and_then(StepRecord::error);
+            let decision = self.standbys.decide(observation, inbox);
+            if step.phase.removes() && decision.keeps_postponement(error) {
+                postponed.insert(inbox.stored.id);
+            }
         }
+        postponed
+    }
 
+    /// Applies a step. A failure of the step is in the returned record. `Err` means that the
+    /// database is unreachable, and ends the run.
+    async fn apply_step(&mut self, step: Step, inbox: &Inbox) -> Result<StepRecord> {
         if is_filter_build(&step)
             && let Some(progress) = inbox.filter_progress()
         {
             (self.show_progress)(&format!("{}: {progress}", inbox.name()));
         }
 
-        let properties = steps::properties(&step.action, inbox);
         let start = Instant::now();
         let mut retry = None;
         let outcome = match steps::apply(&mut self.session, &step.action, inbox).await {
             Ok(()) => {
                 tracing::debug!(reason = step.reason, "{step}");
+                let history = steps::properties(&step.action, inbox).history;
                 self.journal
-                    .record_success(&mut self.session, &step, properties.history)
+                    .record_success(&mut self.session, &step, history)
                     .await?;
                 StepOutcome::Done
             }
@@ -439,9 +420,10 @@ impl Run {
             Err(error) if error.kind == ErrorKind::UnfinishedWork => StepOutcome::Kept(error),
             Err(error) => {
                 tracing::debug!(%error, "could not {step}");
-                retry = self
-                    .retry_after_failure(&step, &properties, &error, start.elapsed())
-                    .await?;
+                let took = start.elapsed();
+                let now = catalog::server_state(&mut self.session).await?.now;
+                let last_run = &self.steps_of_last_run;
+                retry = backoff::retry_after_failure(&step, inbox, &error, took, last_run, now);
                 StepOutcome::Failed(error)
             }
         };
@@ -451,19 +433,18 @@ impl Run {
             retry,
         })
     }
+}
 
-    /// When a later run may try a failed step again. `None` if the next run may.
-    async fn retry_after_failure(
-        &mut self,
-        step: &Step,
-        properties: &Properties,
-        error: &Error,
-        took: Duration,
-    ) -> Result<Option<Retry>> {
-        let now = catalog::server_state(&mut self.session).await?.now;
-        let last_run = &self.steps_of_last_run;
-        let retry = backoff::retry_after_failure(step, properties, error, took, last_run, now);
-        Ok(retry)
+impl Pass {
+    /// Notes a step that was tried.
+    fn note(&mut self, record: &StepRecord) {
+        let is_build = is_filter_build(&record.step);
+        if is_build || record.step.phase == Phase::RemoveFilter {
+            self.has_worked_on_filters = true;
+        } else {
+            self.has_tried_other_steps = true;
+        }
+        self.has_built_filter |= is_build && record.error().is_none();
     }
 }
 
@@ -488,38 +469,7 @@ fn is_filter_build(step: &Step) -> bool {
     matches!(step.action, Action::Close { .. })
 }
 
-/// Whether the steps of a pass did nothing but build filters and remove the replaced ones.
-fn only_builds_filters(records: &[StepRecord]) -> bool {
-    records
-        .iter()
-        .all(|record| is_filter_build(&record.step) || record.step.phase == Phase::RemoveFilter)
-}
-
-/// Leaves one record for all steps of a filter's build: the last, which has the outcome.
-fn merge_filter_builds(records: &mut Vec<StepRecord>) {
-    let mut merged: Vec<StepRecord> = Vec::new();
-    for record in records.drain(..) {
-        if is_filter_build(&record.step) {
-            merged.retain(|earlier| earlier.step != record.step);
-        }
-        merged.push(record);
-    }
-    *records = merged;
-}
-
-/// Whether a step needs a long turn. A removal can scan for `keep_while`.
-fn can_take_long(step: &Step, inbox: &Inbox) -> bool {
-    step.phase == Phase::Remove || steps::properties(&step.action, inbox).reads_whole_days
-}
-
 /// Whether a step has failed without a backoff, so that it may be tried again at once.
 fn is_cheap_failure(record: &StepRecord) -> bool {
     record.error().is_some() && record.retry.is_none()
-}
-
-/// Finds a failed step of the same change, such as the detach before a drop.
-fn find_failure<'a>(records: &'a [StepRecord], step: &Step) -> Option<&'a StepRecord> {
-    records
-        .iter()
-        .find(|record| record.error().is_some() && record.step.belongs_with(step))
 }

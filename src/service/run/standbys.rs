@@ -10,8 +10,9 @@ use uuid::Uuid;
 
 use super::Observation;
 use crate::service::{
-    error::Result,
+    error::{Error, ErrorKind, Result},
     inbox::Inbox,
+    plan::Step,
     postgres::{
         Database, Session,
         standbys::{self, Report},
@@ -39,6 +40,29 @@ pub(super) enum Decision {
     Postpone,
     /// A standby is busy, but the removals have been postponed for the longest time allowed.
     Force,
+}
+
+impl Decision {
+    pub(super) fn warn_if_forced(self, removal: &Step) {
+        if self == Self::Force {
+            tracing::warn!(
+                "{removal}: this step cannot be postponed any longer, and proceeds although a \
+                 standby is busy. When the standby replays the step's exclusive lock, it may \
+                 cancel a query or a dump"
+            );
+        }
+    }
+
+    /// Whether a removal that is still due after the run counts as postponed. `error` is the
+    /// removal's failure in this run.
+    pub(super) fn keeps_postponement(self, error: Option<&Error>) -> bool {
+        match self {
+            Self::Postpone => true,
+            // The next run tries again at once, and not after another whole postponement.
+            Self::Force => error.is_some_and(|error| error.kind == ErrorKind::Busy),
+            Self::Wait | Self::Remove => false,
+        }
+    }
 }
 
 /// What one run has found out about the standbys.

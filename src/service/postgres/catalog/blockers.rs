@@ -1,4 +1,4 @@
-//! Finds the transactions that block a maintenance step or inserts, for use in error messages.
+//! Finds the transactions that block a maintenance step or inserts.
 //!
 //! A transaction is named only if it has lasted for much of the wait. Busy consumers always have
 //! short ones open, and those are not the cause.
@@ -13,7 +13,7 @@ use crate::service::{
     error::{Error, Result},
     format,
     inbox::{Parent, QualifiedName},
-    postgres::{Role, Session, Sql, sql, sql_file},
+    postgres::{Role, Session, Sql, ddl::lock_limits::LockMode, sql, sql_file},
 };
 
 /// A lock that blocks inserts for this long is reported. No transaction is watched for longer.
@@ -53,13 +53,17 @@ pub(crate) async fn explain(
     inbox: &Parent,
     waits_for: WaitsFor,
     waited: Duration,
-    mut error: Error,
+    error: Error,
 ) -> Error {
     // The original error matters more than a failure to find its cause.
     let blockers = find_statement_blockers(session, inbox, waits_for, waited)
         .await
         .unwrap_or_default();
+    name(&blockers, error)
+}
 
+/// Adds the first few of these transactions to an error.
+pub(crate) fn name(blockers: &[Blocker], mut error: Error) -> Error {
     let mut details: Vec<String> = error.detail.iter().cloned().collect();
     for blocker in blockers.iter().take(MAX_NAMED) {
         let text = blocker.to_string();
@@ -120,6 +124,43 @@ fn is_blocking_sql(inbox: &Parent, waits_for: WaitsFor, min_age: Duration) -> Sq
         refinement = Sql::fixed(refinement),
         min_age,
     )
+}
+
+/// Returns the transactions that are known to be older than `min_age`, and hold a lock that
+/// conflicts with one of `locks`. Autovacuum has no role, and is left out: it yields to a waiter.
+pub(crate) async fn find_holders(
+    session: &mut Session,
+    locks: &[(&QualifiedName, LockMode)],
+    min_age: Duration,
+) -> Result<Vec<Blocker>> {
+    if locks.is_empty() {
+        return Ok(Vec::new());
+    }
+
+    let conflicts = locks.iter().map(|(table, mode)| {
+        let is_held_in_conflict = match mode {
+            LockMode::AccessExclusive => "true",
+            LockMode::ShareRowExclusive => "mode not in ('AccessShareLock', 'RowShareLock')",
+        };
+        sql!(
+            "table_oid = (
+               select pg_class.oid from pg_class join pg_namespace on pg_namespace.oid = relnamespace
+               where nspname = {schema} and relname = {name}
+             ) and {is_held_in_conflict}",
+            schema = table.schema,
+            name = table.name,
+            is_held_in_conflict = Sql::fixed(is_held_in_conflict),
+        )
+    });
+    let condition = sql!(
+        "granted and mode <> 'SIReadLock' and (role is not null or gid is not null)
+         and since < now() - {min_age} * interval '1 ms' and ({conflicts})",
+        min_age,
+        conflicts = Sql::join(conflicts, " or "),
+    );
+    let mut holders = read_locks(session, &condition).await?;
+    holders.dedup_by(|a, b| a.id == b.id);
+    Ok(holders)
 }
 
 /// Returns the transactions that have blocked inserts for a second by holding or awaiting a lock.

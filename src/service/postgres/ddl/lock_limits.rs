@@ -24,7 +24,7 @@ pub(crate) fn short_timeout(inbox: &Inbox) -> Duration {
 }
 
 /// The lock modes that block inserts.
-#[derive(Clone, Copy)]
+#[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum LockMode {
     /// Blocks writers.
     ShareRowExclusive,

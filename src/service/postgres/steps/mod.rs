@@ -3,6 +3,7 @@
 
 #![deny(clippy::wildcard_enum_match_arm)]
 
+mod blocking;
 mod properties;
 mod record_attachments;
 mod store_policy;
@@ -39,6 +40,7 @@ use super::{Session, retries};
 use crate::service::{error::Result, inbox::Inbox, plan::Action};
 
 pub(crate) use self::{
+    blocking::can_block_consumers,
     properties::{History, Properties},
     repairs::{
         count_doubled::doubled_messages_sql,
@@ -78,7 +80,11 @@ pub(crate) fn properties(action: &Action, inbox: &Inbox) -> Properties {
 /// migration waits for it, because inserts would queue behind that migration.
 pub(crate) async fn apply(session: &mut Session, action: &Action, inbox: &Inbox) -> Result<()> {
     let properties = properties(action, inbox);
-    let work = Work { action, inbox };
+    let work = blocking::Limited {
+        work: Work { action, inbox },
+        action,
+        inbox,
+    };
 
     session.yields_to_migrations = properties.reads_whole_days;
     let result = retries::while_busy(

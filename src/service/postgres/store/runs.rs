@@ -88,6 +88,11 @@ impl StepRecord {
             StepOutcome::Failed(error) | StepOutcome::Kept(error) => Some(error),
         }
     }
+
+    pub(crate) fn has_blocked_consumers(&self) -> bool {
+        self.error()
+            .is_some_and(|error| error.has_blocked_consumers)
+    }
 }
 
 /// The form in which a step is stored. An upgrade is stored under names that version 0.6 knows.

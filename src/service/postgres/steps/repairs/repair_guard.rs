@@ -57,24 +57,14 @@ pub(crate) fn repair_guard_sql(inbox: &Inbox, today: Day) -> Script {
     let mut guard = Guard::new(inbox, repaired_state(inbox, today));
     let mut statements = guard::create_objects_sql(&mut guard);
 
-    let blocking_readers = repairs_blocking_readers_sql(inbox);
-    let blocking_writers = repairs_blocking_writers_sql(inbox);
-    if !blocking_readers.is_empty() {
-        statements.push(lock_limits::yield_to_dump_sql(table, table));
-        statements.extend(lock_limits::lock_briefly_sql(
-            inbox,
-            table,
-            LockMode::AccessExclusive,
-        ));
-    } else if !blocking_writers.is_empty() {
-        statements.extend(lock_limits::lock_briefly_sql(
-            inbox,
-            table,
-            LockMode::ShareRowExclusive,
-        ));
+    if let Some(mode) = lock_mode(inbox) {
+        if mode == LockMode::AccessExclusive {
+            statements.push(lock_limits::yield_to_dump_sql(table, table));
+        }
+        statements.extend(lock_limits::lock_briefly_sql(inbox, table, mode));
     }
-    statements.extend(blocking_readers);
-    statements.extend(blocking_writers);
+    statements.extend(repairs_blocking_readers_sql(inbox));
+    statements.extend(repairs_blocking_writers_sql(inbox));
     // Only these defects make a count due. Otherwise a table that was attached since the
     // observation must stay unrecorded, so that the next observation finds it.
     if inbox.guard_defects().any(GuardDefect::can_double_messages) {
@@ -82,6 +72,17 @@ pub(crate) fn repair_guard_sql(inbox: &Inbox, today: Day) -> Script {
     }
 
     Script::transaction(Role::owner(&inbox.parent.owner), statements)
+}
+
+/// The lock on the inbox that the repair needs, if any.
+pub(crate) fn lock_mode(inbox: &Inbox) -> Option<LockMode> {
+    if !repairs_blocking_readers_sql(inbox).is_empty() {
+        Some(LockMode::AccessExclusive)
+    } else if !repairs_blocking_writers_sql(inbox).is_empty() {
+        Some(LockMode::ShareRowExclusive)
+    } else {
+        None
+    }
 }
 
 /// Returns the guard's state without its filter, or a new state if the old one is lost.

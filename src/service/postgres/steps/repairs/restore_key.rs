@@ -8,13 +8,14 @@ use crate::service::{
     error::Result,
     format,
     inbox::{Identifier, Inbox, QualifiedName},
-    plan::Target,
+    plan::{Action, Target},
     postgres::{
         Event, EventKind, History, Level, Part, Properties, Role, Script, Session, WaitsFor,
         ddl::lock_limits::{self, LockMode},
         retries, scan_limit,
         script::LOCK_TIMEOUT,
         sql,
+        steps::blocking::Limited,
         store::{self, doubled},
     },
 };
@@ -43,7 +44,7 @@ pub(crate) async fn apply(session: &mut Session, inbox: &Inbox, target: &Target)
 
     // Logical replication needs a primary key to publish the guard's updates of duplicate rows.
     if !inbox.key.is_nullable() && !has_primary_key(inbox, day) {
-        add_primary_key(session, inbox, day, &index).await?;
+        add_primary_key(session, inbox, target, &index).await?;
     }
     Ok(())
 }
@@ -115,9 +116,10 @@ fn has_primary_key(inbox: &Inbox, day: &QualifiedName) -> bool {
 async fn add_primary_key(
     session: &mut Session,
     inbox: &Inbox,
-    day: &QualifiedName,
+    target: &Target,
     index: &QualifiedName,
 ) -> Result<()> {
+    let day = &target.partition;
     let mut statements = vec![lock_limits::yield_to_dump_sql(day, inbox.name())];
     statements.extend(lock_limits::lock_briefly_sql(
         inbox,
@@ -130,8 +132,12 @@ async fn add_primary_key(
         name = Identifier(index.name.clone()),
     ));
 
-    let script = script_for_scan(session, inbox, vec![Part::Transaction(statements)]).await?;
-    retries::execute(session, &script, &inbox.parent, LOCK_RETRIES).await
+    let work = Limited {
+        work: script_for_scan(session, inbox, vec![Part::Transaction(statements)]).await?,
+        action: &Action::RestoreKey(target.clone()),
+        inbox,
+    };
+    retries::while_busy(session, &work, &inbox.parent, WaitsFor::Users, LOCK_RETRIES).await
 }
 
 async fn script_for_scan(session: &mut Session, inbox: &Inbox, parts: Vec<Part>) -> Result<Script> {
