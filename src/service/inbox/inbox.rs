@@ -309,8 +309,9 @@ impl Inbox {
             Defect::UnloggedDays(names) => Some(names),
             _ => None,
         })?;
+        let rules = self.removal_rules();
         self.attached().find(|day| {
-            names.contains(&day.name) && self.has_begun(day, now) && self.policy().retains(day, now)
+            names.contains(&day.name) && self.has_begun(day, now) && !rules.has_expired(day, now)
         })
     }
 

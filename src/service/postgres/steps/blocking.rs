@@ -9,7 +9,6 @@ use std::time::Instant;
 use super::repairs::repair_guard;
 use crate::service::{
     error::{Error, ErrorKind, Result},
-    format,
     inbox::{Inbox, QualifiedName},
     plan::Action,
     postgres::{
@@ -68,7 +67,9 @@ fn locks<'a>(action: &'a Action, inbox: &'a Inbox) -> Vec<(&'a QualifiedName, Lo
             locks.extend(days.iter().map(|day| (day, ShareRowExclusive)));
         }
 
-        Action::StorePolicy
+        Action::Upgrade
+        | Action::StorePolicy
+        | Action::RecordAttachments
         | Action::Open(_)
         | Action::Close { .. }
         | Action::RemoveFilter { .. }
@@ -123,7 +124,7 @@ async fn refuse_to_queue(session: &mut Session, action: &Action, inbox: &Inbox) 
     let message = format!(
         "a lock that this step needs is held by a transaction that has been open for longer than \
          the lock timeout of {}. inboxd did not wait, because consumers would queue behind it",
-        format::duration(timeout)
+        humantime_serde::re::humantime::format_duration(timeout)
     );
     Err(blockers::name(
         &holders,
