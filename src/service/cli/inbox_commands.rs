@@ -18,10 +18,13 @@ use crate::service::{
         acknowledge, history, hold, init, message, pause, policy, preview, repair, unmanage,
     },
     format,
-    health::{Snapshot, check},
+    health::{
+        Snapshot,
+        check::{self, Checker},
+    },
     inbox::{Day, Identifier},
-    postgres::RunRecord,
-    run::{self, Context},
+    postgres::{RunRecord, Session, Store},
+    run::{self, Context, FinishedRun},
 };
 
 pub(super) async fn execute(arguments: &Arguments, context: &Context) -> Result<Output> {
@@ -78,19 +81,19 @@ async fn show_or_change_policy(context: &Context, options: &Policy) -> Result<Ou
 }
 
 async fn run_and_check(context: &Context) -> Result<Output> {
-    let record = run::run(context).await?;
-    check_after_run(context, &record, exit_code::of_run).await
+    let run = run::run(context).await?;
+    check_after_run(context, run, exit_code::of_run).await
 }
 
 /// Checks the health after a run, and returns the output for both.
 async fn check_after_run(
     context: &Context,
-    record: &RunRecord,
+    FinishedRun { record, session }: FinishedRun,
     exit_code_of: fn(&RunRecord, &Snapshot) -> u8,
 ) -> Result<Output> {
-    let snapshot = check_and_record(context).await?;
-    let text = texts::run(record, &snapshot);
-    run_output(record, &snapshot, text, exit_code_of(record, &snapshot))
+    let snapshot = check_and_record(context, session).await;
+    let text = texts::run(&record, &snapshot);
+    run_output(&record, &snapshot, text, exit_code_of(&record, &snapshot))
 }
 
 /// Builds the output of a command that ends with a run. Its JSON has the run and the health.
@@ -106,18 +109,23 @@ fn run_output(
 }
 
 /// Checks health, and adds the problems that it finds to the history.
-async fn check_and_record(context: &Context) -> Result<Snapshot> {
-    let snapshot = check::check_once(context).await;
+async fn check_and_record(context: &Context, session: Session) -> Snapshot {
+    let mut checker = Checker::for_one_check(session);
+    let snapshot = checker.snapshot(context).await;
     // A stale snapshot means that the database could not be read, so nothing can be recorded.
     if !snapshot.stale {
         let problems = snapshot.seen_problems(context.scope.clone());
-        let mut session = context.database.connect().await?;
+        let recorded = async {
+            problems
+                .record(&mut Store::open(&mut checker.session).await?)
+                .await
+        };
         // The result of the command matters more than its history, as when the disk is full.
-        if let Err(error) = problems.record(&mut session).await {
+        if let Err(error) = recorded.await {
             tracing::warn!(%error, "could not record the current problems in the history");
         }
     }
-    Ok(snapshot)
+    snapshot
 }
 
 async fn show_plan(context: &Context, days: u16) -> Result<Output> {
@@ -195,8 +203,8 @@ async fn repair_and_run(context: &Context, arguments: &Arguments) -> Result<Outp
          all partitions of past days. If the disk is saturated, slowing the consumers down \
          shortens the rebuild.",
     );
-    let record = run::run_after_repair(context, show_progress).await?;
-    check_after_run(context, &record, exit_code::of_repair).await
+    let run = run::run_after_repair(context, show_progress).await?;
+    check_after_run(context, run, exit_code::of_repair).await
 }
 
 async fn pause(context: &Context, length: Duration) -> Result<Output> {
@@ -241,8 +249,8 @@ async fn adopt(context: &Context, options: &Adopt, arguments: &Arguments) -> Res
     }
     if options.cancel {
         let context = adopt_dialog::cancel_undo(context, options).await?;
-        let record = run::run_after_repair(&context, run::log_progress).await?;
-        return check_after_run(&context, &record, exit_code::of_run).await;
+        let run = run::run_after_repair(&context, run::log_progress).await?;
+        return check_after_run(&context, run, exit_code::of_run).await;
     }
     if options.undo {
         return adopt_dialog::undo(context, options).await;
@@ -266,8 +274,8 @@ async fn show_adoption(
 async fn adopt_and_run(context: &Context, options: &Adopt) -> Result<Output> {
     let adoption = adopt_dialog::ask_and_adopt(context, options).await?;
     let context = context.clone().limited_to(Some(adoption.name.clone()));
-    let record = run::run(&context).await?;
-    let snapshot = check_and_record(&context).await?;
+    let FinishedRun { record, session } = run::run(&context).await?;
+    let snapshot = check_and_record(&context, session).await;
 
     let mut text = texts::run_in_brief(&record, &snapshot);
     text += &adopt_dialog::next_steps(&adoption, &snapshot);

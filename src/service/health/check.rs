@@ -64,17 +64,10 @@ struct Version {
 
 /// Runs one health check on a new connection. A database error becomes a problem in the result.
 pub(crate) async fn check_once(context: &Context) -> Snapshot {
-    match connect_and_check(context).await {
-        Ok(checked) => checked.snapshot,
+    match context.database.connect().await {
+        Ok(session) => Checker::for_one_check(session).snapshot(context).await,
         Err(error) => mark_unreadable(Snapshot::default(), &error),
     }
-}
-
-async fn connect_and_check(context: &Context) -> Result<Checked> {
-    let session = context.database.connect().await?;
-    // No later check follows, so this one has to test every inbox.
-    let time_for_tests = Duration::MAX;
-    Checker::new(session, time_for_tests).check(context).await
 }
 
 impl Checker {
@@ -87,6 +80,20 @@ impl Checker {
             cache: None,
             test_inserts: TestInserts::new(time_for_tests),
             queues: Queues::default(),
+        }
+    }
+
+    pub(crate) fn for_one_check(session: Session) -> Self {
+        // No later check follows, so this one has to test every inbox.
+        let time_for_tests = Duration::MAX;
+        Self::new(session, time_for_tests)
+    }
+
+    /// Runs one health check. A database error becomes a problem in the result.
+    pub(crate) async fn snapshot(&mut self, context: &Context) -> Snapshot {
+        match self.check(context).await {
+            Ok(checked) => checked.snapshot,
+            Err(error) => mark_unreadable(Snapshot::default(), &error),
         }
     }
 

@@ -6,7 +6,7 @@ use super::{exposures, problems};
 use crate::service::{
     error::Result,
     inbox::{QualifiedName, Scope},
-    postgres::{Event, OpenProblem, Session, Sql, Store, store},
+    postgres::{Event, OpenProblem, Sql, Store, store},
 };
 
 /// The problems that one health check saw, or the exposures that one run saw.
@@ -42,8 +42,7 @@ pub(crate) enum Transition {
 
 impl SeenProblems {
     /// Updates `inboxd.problems`, and writes an event for each change.
-    pub(crate) async fn record(&self, session: &mut Session) -> Result<()> {
-        let mut store = Store::open(session).await?;
+    pub(crate) async fn record(&self, store: &mut Store<'_>) -> Result<()> {
         let open = store.open_problems().await?;
         let statements = self.changes(&open).iter().map(Change::record_sql).collect();
         store.write(statements).await

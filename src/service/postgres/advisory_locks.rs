@@ -66,6 +66,13 @@ pub(crate) async fn release_run_lock(session: &mut Session) -> Result<()> {
     Ok(())
 }
 
+/// Releases whichever locks the session holds.
+pub(crate) async fn release_all(session: &mut Session) -> Result<()> {
+    let unlock = sql!("select true from pg_advisory_unlock_all()");
+    session.fetch_value::<bool>(&Role::Login, unlock).await?;
+    Ok(())
+}
+
 /// Waits for the adoption lock. Fails if another session still has it after [`MAX_WAIT`].
 pub(crate) async fn acquire_adoption_lock(session: &mut Session) -> Result<()> {
     let never_cancelled = CancellationToken::new();

@@ -15,6 +15,6 @@ pub(crate) mod standbys;
 pub(crate) use self::{
     context::Context,
     observe::{Metadata, Observation},
-    passes::{Run, log_progress, run, run_after_repair},
+    passes::{FinishedRun, Run, log_progress, run, run_after_repair},
     rules::StartedBy,
 };

@@ -43,10 +43,10 @@ const NOT_TRIED: &str = "this step was not tried, because consumers have already
 /// What a pass has done, and what it has left.
 #[derive(Default)]
 struct Pass {
-    /// Whether it has tried to build a filter, or to remove a replaced one.
-    has_worked_on_filters: bool,
-    has_tried_other_steps: bool,
+    has_tried_filter_build: bool,
     has_built_filter: bool,
+    /// The removal of a replaced filter does not count, because it makes no further step due.
+    has_tried_other_steps: bool,
     /// Whether it has left a removal because the run has to wait for the standbys first.
     needs_standbys: bool,
 }
@@ -70,11 +70,17 @@ pub(crate) struct Run {
     show_progress: fn(&str),
 }
 
+/// A run that has ended without an error of its own.
+pub(crate) struct FinishedRun {
+    pub(crate) record: RunRecord,
+    /// The run's session, without the run lock. A health check is much cheaper on it than on a new
+    /// one, which would have to plan the catalog query again.
+    pub(crate) session: Session,
+}
+
 /// Stores the configured settings and applies the steps that are due, for all inboxes in the scope.
-pub(crate) async fn run(context: &Context) -> Result<RunRecord> {
-    let session = context.database.connect().await?;
-    let run = Run::begin(context, session, StartedBy::Operator).await?;
-    fail_with_its_error(run.finish().await?)
+pub(crate) async fn run(context: &Context) -> Result<FinishedRun> {
+    run_to_end(context, StartedBy::Operator, log_progress).await
 }
 
 /// Applies the steps that are due as [`run`] does, but stores none of this process's settings.
@@ -82,18 +88,26 @@ pub(crate) async fn run(context: &Context) -> Result<RunRecord> {
 pub(crate) async fn run_after_repair(
     context: &Context,
     show_progress: fn(&str),
-) -> Result<RunRecord> {
-    let session = context.database.connect().await?;
-    let mut run = Run::begin(context, session, StartedBy::Repair).await?;
-    run.show_progress = show_progress;
-    fail_with_its_error(run.finish().await?)
+) -> Result<FinishedRun> {
+    run_to_end(context, StartedBy::Repair, show_progress).await
 }
 
-fn fail_with_its_error(mut record: RunRecord) -> Result<RunRecord> {
-    match record.error.take() {
-        Some(error) => Err(error),
-        None => Ok(record),
+async fn run_to_end(
+    context: &Context,
+    started_by: StartedBy,
+    show_progress: fn(&str),
+) -> Result<FinishedRun> {
+    let session = context.database.connect().await?;
+    let mut run = Run::begin(context, session, started_by).await?;
+    run.show_progress = show_progress;
+
+    let mut record = run.finish().await?;
+    if let Some(error) = record.error.take() {
+        return Err(error);
     }
+    let mut session = run.session;
+    advisory_locks::release_all(&mut session).await?;
+    Ok(FinishedRun { record, session })
 }
 
 impl Run {
@@ -128,10 +142,10 @@ impl Run {
 
     /// Applies the due steps and records the run. The record has the failed steps and the run's own
     /// error. `Err` means that the run could not be recorded.
-    pub(crate) async fn finish(mut self) -> Result<RunRecord> {
+    pub(crate) async fn finish(&mut self) -> Result<RunRecord> {
         let worked = self.work_in_turns().await;
         let Err(error) = worked else {
-            let error = self.store_error;
+            let error = self.store_error.take();
             return self
                 .journal
                 .finish(&mut self.session, &self.steps, error)
@@ -243,7 +257,7 @@ impl Run {
         standbys::store_postponements(&mut self.session, &observation, &postponed).await
     }
 
-    /// Makes passes until one has nothing to do, but at most [`MAX_PASSES`]. Returns the last pass,
+    /// Makes passes until no further step can be due, but at most [`MAX_PASSES`]. Returns the last pass,
     /// with the observation from which it was planned.
     ///
     /// A rebuild of a large filter takes several passes, so that more urgent steps can come in
@@ -259,7 +273,7 @@ impl Run {
             if pass.has_tried_other_steps {
                 passes_left -= 1;
             }
-            let is_idle = !pass.has_tried_other_steps && !pass.has_worked_on_filters;
+            let is_idle = !pass.has_tried_other_steps && !pass.has_tried_filter_build;
             if is_idle || passes_left == 0 {
                 return Ok((observation, pass));
             }
@@ -438,13 +452,12 @@ impl Run {
 impl Pass {
     /// Notes a step that was tried.
     fn note(&mut self, record: &StepRecord) {
-        let is_build = is_filter_build(&record.step);
-        if is_build || record.step.phase == Phase::RemoveFilter {
-            self.has_worked_on_filters = true;
-        } else {
+        if is_filter_build(&record.step) {
+            self.has_tried_filter_build = true;
+            self.has_built_filter |= record.error().is_none();
+        } else if record.step.phase != Phase::RemoveFilter {
             self.has_tried_other_steps = true;
         }
-        self.has_built_filter |= is_build && record.error().is_none();
     }
 }
 

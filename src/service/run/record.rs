@@ -13,7 +13,7 @@ use crate::service::{
     plan::{Phase, Step},
     postgres::{
         Event, EventKind, History, Session, Sql, Store,
-        store::{self, doubled, events, inboxes, partitions},
+        store::{doubled, events, inboxes, partitions},
     },
 };
 
@@ -96,17 +96,17 @@ pub(crate) async fn store_observation(
         .write(observation_sql(observation, &stored_exact_times))
         .await?;
     store.share_with(&tables).await?;
-    request_doubled_counts(session, context, observation).await?;
+    request_doubled_counts(&mut store, context, observation).await?;
 
     let exact_at = latest_exact_times(context, stored_exact_times);
     let now = observation.now;
     exposures::find(&observation.inboxes, &exact_at, now)
-        .record(session)
+        .record(&mut store)
         .await?;
 
     // A clock that is ahead would make recent events look old enough to delete.
     if observation.conditions().clocks_agree {
-        store::write(session, vec![events::prune_sql()]).await?;
+        store.write(vec![events::prune_sql()]).await?;
     }
     Ok(())
 }
@@ -114,14 +114,14 @@ pub(crate) async fn store_observation(
 /// Requests a count of doubled messages for each inbox that this process has seen exposed. That is
 /// stored before the repair, so that not even a run that is killed can lose it.
 async fn request_doubled_counts(
-    session: &mut Session,
+    store: &mut Store<'_>,
     context: &Context,
     observation: &Observation,
 ) -> Result<()> {
     for inbox in &observation.inboxes {
         // The id is removed only after the write, so that a failed write is repeated.
         if context.is_uncounted(inbox) {
-            store::write(session, vec![doubled::request_count_sql(inbox)]).await?;
+            store.write(vec![doubled::request_count_sql(inbox)]).await?;
             context.memory().uncounted.remove(&inbox.stored.id);
         }
     }

@@ -87,12 +87,12 @@ impl Recorder {
             return Ok(());
         }
 
+        let mut store = Store::open(session).await?;
         while let Some(problems) = self.unrecorded.front() {
-            problems.record(session).await?;
+            problems.record(&mut store).await?;
             self.unrecorded.pop_front();
         }
 
-        let mut store = Store::open(session).await?;
         let mut events = store.latest_events(MAX_NEW_EVENTS).await?;
         self.log_new_events(&events);
 

@@ -287,8 +287,9 @@ fn answer_operators(requests: &mut [Request], answer: &Result<i64>) {
 }
 
 /// Finishes a run in a separate task, so that a panic in it does not end the scheduler.
-async fn finish_in_own_task(run: Run) -> Result<RunRecord> {
-    match tokio::spawn(run.finish().in_current_span()).await {
+async fn finish_in_own_task(mut run: Run) -> Result<RunRecord> {
+    let finish = async move { run.finish().await };
+    match tokio::spawn(finish.in_current_span()).await {
         Ok(result) => result,
         Err(panic) => Err(Error::bug(panic)),
     }

@@ -158,6 +158,32 @@ async fn duplicates_of_a_detached_day_are_counted_once_it_is_attached_again() {
 }
 
 #[tokio::test]
+async fn messages_that_today_has_accepted_twice_without_its_unique_key_are_counted() {
+    let scenario = Scenario::inbox().await;
+    let drop_key = format!("alter table {FIRST_PARTITION} drop constraint {FIRST_PARTITION}_pkey");
+    scenario.app.execute(&drop_key).await;
+    for _ in 0..2 {
+        scenario.app.execute(&inserts(11..16)).await;
+    }
+    scenario.inboxd(&["run"]).run().await;
+
+    let delete_surplus = format!(
+        "delete from {FIRST_PARTITION} as surplus using {FIRST_PARTITION} as kept
+         where surplus.message_id = kept.message_id and surplus.ctid > kept.ctid"
+    );
+    scenario.app.execute(&delete_surplus).await;
+    scenario.inboxd(&["run"]).run().await;
+    assert_eq!(
+        scenario.problems().await,
+        ["inbox: 5 messages were accepted twice"]
+    );
+    assert_eq!(
+        counts_in_history(&scenario).await,
+        ["accepted at least 5 messages twice"]
+    );
+}
+
+#[tokio::test]
 async fn messages_are_counted_even_if_the_filter_cannot_be_built() {
     let scenario = with_messages_of_yesterday().await;
     scenario.admin.execute(FAIL_BUILDS).await;

@@ -1,5 +1,6 @@
 //! Runs, policies and the commands of operators.
 
+mod blocking;
 mod bookkeeping;
 mod connections;
 mod costs;

@@ -93,9 +93,9 @@ async fn read_tables(
         publications = sql!(sql_file!("catalog/publications")),
         roles = sql!(sql_file!("catalog/roles")),
         sequences = sql!(sql_file!("catalog/sequences")),
-        all = extent == Extent::All,
+        all = sql!("current_setting('inboxd.only_names') = 'off'"),
     );
-    // The queries read this as the setting `inboxd.only_names`.
+    // The extent is a setting, so that a session has to plan the query only once.
     let only_names = match extent {
         Extent::All => "off",
         Extent::OnlyNames => "on",

@@ -18,7 +18,7 @@ use crate::service::{
     },
     inspect::{day_checksum, guard_checksum, guard_signature},
     postgres::{
-        Session, Sql, ToSql, advisory_locks::SEQUENCE_LOCKS, catalog, key_sql, sql, sql_file,
+        Role, Session, Sql, ToSql, advisory_locks::SEQUENCE_LOCKS, catalog, key_sql, sql, sql_file,
     },
 };
 
@@ -40,7 +40,23 @@ impl Guard {
         }
     }
 
-    /// Reads the guard's state from the catalog, since an earlier step may have changed it.
+    /// Reads the guard's state, which an earlier step may have changed. The facts about the table
+    /// are those of the observation, so a step that depends on its partitions needs [`Self::load`].
+    pub(crate) async fn load_state(session: &mut Session, inbox: &Inbox) -> Result<Self> {
+        let guard = inbox.object_names().guard();
+        let query = sql!(
+            "select obj_description(pg_proc.oid, 'pg_proc')
+             from pg_proc join pg_namespace on pg_namespace.oid = pronamespace
+             where nspname = {schema} and proname = {name} and pronargs = 0",
+            schema = guard.schema,
+            name = guard.name,
+        );
+        let comment: Option<String> = session.fetch_value(&Role::Login, query).await?;
+        let state = comment.as_deref().and_then(marker::decode);
+        Ok(Self::new(inbox, state.ok_or_else(missing_guard_error)?))
+    }
+
+    /// Reads the guard's state together with the current facts about its table.
     pub(crate) async fn load(session: &mut Session, inbox: &QualifiedName) -> Result<Self> {
         let parent = catalog::table(session, inbox).await?;
         let objects = parent.objects.as_ref().ok_or_else(missing_guard_error)?;

@@ -123,8 +123,8 @@ async fn refuse_to_queue(session: &mut Session, action: &Action, inbox: &Inbox) 
 
     let message = format!(
         "a lock that this step needs is held by a transaction that has been open for longer than \
-         the lock timeout of {}. inboxd did not wait, because consumers would queue behind it",
-        humantime_serde::re::humantime::format_duration(timeout)
+         the lock timeout of {} ms. inboxd did not wait, because consumers would queue behind it",
+        timeout.as_millis()
     );
     Err(blockers::name(
         &holders,

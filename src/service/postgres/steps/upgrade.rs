@@ -29,7 +29,7 @@ pub(super) async fn apply(session: &mut Session, inbox: &Inbox) -> Result<()> {
         statements.extend(functions::create_sql(function, &inbox.object_names()));
     }
     if inspect::has_outdated_guard(table) {
-        let mut guard = Guard::load(session, inbox.name()).await?;
+        let mut guard = Guard::load_state(session, inbox).await?;
         statements.extend(guard.save_sql());
     }
     session.execute_as(&table.owner, statements).await
@@ -49,7 +49,8 @@ mod tests {
 
     /// The SHA-256 of [`installed_sql`] in each revision, from 1 on. Never change the entry of a
     /// revision that was released.
-    const REVISIONS: [&str; REVISION as usize] = ["HASH"];
+    const REVISIONS: [&str; REVISION as usize] =
+        ["81cc4c3e5c2212e182d43b204e42a725c05033a30fde2e43d5d80eb0eeffc5af"];
 
     /// An inbox whose key has a column of each type that the guard hashes in a way of its own.
     fn inbox_with_all_types() -> Inbox {

@@ -2,7 +2,6 @@
 
 use chrono::{DateTime, Utc};
 use serde::Deserialize;
-use serde_json::Value;
 use uuid::Uuid;
 
 use crate::service::{
@@ -12,13 +11,13 @@ use crate::service::{
 
 #[derive(Deserialize)]
 pub(super) struct Row {
-    policy: Value,
+    policy: StoredPolicy,
 }
 
 impl Row {
-    /// The copy of the policy, or `None` if it is not valid, or was written by a newer version.
+    /// The copy of the policy, or `None` if it is not valid.
     pub(super) fn into_policy(self) -> Option<StoredPolicy> {
-        let mut stored = StoredPolicy::deserialize(self.policy).ok()?;
+        let mut stored = self.policy;
         // Ignore the stored schema name. Other roles can edit this table, so DDL must not use it.
         stored.policy.partition_schema = Policy::default().partition_schema;
         stored.is_valid().then_some(stored)

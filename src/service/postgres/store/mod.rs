@@ -216,6 +216,9 @@ impl<'a> Store<'a> {
 
     /// Executes statements in one transaction.
     pub(crate) async fn write(&mut self, statements: Vec<Sql>) -> Result<()> {
+        if statements.is_empty() {
+            return Ok(());
+        }
         let script = Script::transaction(self.role.clone(), statements);
         self.session.execute(&script).await
     }

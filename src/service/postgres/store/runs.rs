@@ -1,14 +1,13 @@
 //! `inboxd.runs`: the steps of each maintenance run. Rows are kept for 90 days, like events.
 
 use chrono::{DateTime, Utc};
-use serde::{Deserialize, Deserializer, Serialize};
-use serde_json::{Value, json};
+use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
 use crate::service::{
     error::Error,
     inbox::Inbox,
-    plan::{Action, Phase, Step},
+    plan::{Action, Step},
     postgres::{Sql, sql},
 };
 
@@ -28,7 +27,6 @@ pub(crate) struct RunRecord {
     pub(crate) finished_at: Option<DateTime<Utc>>,
     /// The steps, each with its outcome.
     #[schema(value_type = Vec<Object>)]
-    #[serde(deserialize_with = "read_stored_steps")]
     pub(crate) steps: Vec<StepRecord>,
     /// The error that ended the run early, or that prevented it from writing some of its records.
     #[schema(value_type = Option<Object>)]
@@ -95,34 +93,6 @@ impl StepRecord {
     }
 }
 
-/// The form in which a step is stored. An upgrade is stored under names that version 0.6 knows.
-/// That version would otherwise fail to read the run, and never say that the inbox is newer.
-fn stored_step(record: &StepRecord) -> Value {
-    let mut stored = json!(record);
-    if record.step.action == Action::Upgrade {
-        stored["action"] = json!(Action::StorePolicy)["action"].take();
-        stored["phase"] = json!(Phase::Configure);
-        stored["is_upgrade"] = json!(true);
-    }
-    stored
-}
-
-/// Reverses [`stored_step`], and leaves out the steps that only a newer version knows.
-fn read_stored_steps<'de, D: Deserializer<'de>>(input: D) -> Result<Vec<StepRecord>, D::Error> {
-    let mut records = Vec::new();
-    for stored in Vec::<Value>::deserialize(input)? {
-        let Ok(mut record) = StepRecord::deserialize(&stored) else {
-            continue;
-        };
-        if stored["is_upgrade"] == true {
-            record.step.action = Action::Upgrade;
-            record.step.phase = Phase::Upgrade;
-        }
-        records.push(record);
-    }
-    Ok(records)
-}
-
 pub(super) fn begin_sql() -> Sql {
     sql!("insert into inboxd.runs default values returning id")
 }
@@ -133,7 +103,7 @@ pub(super) fn finish_sql(id: i64, steps: &[StepRecord], error: Option<&Error>) -
          where id = {id} returning {columns}",
         columns = sql!(COLUMNS),
         id,
-        steps = Sql::json(&Vec::from_iter(steps.iter().map(stored_step))),
+        steps = Sql::json(&steps),
         error = error.map(Sql::json),
     )
 }

@@ -24,7 +24,7 @@ pub(crate) const PROPERTIES: Properties = Properties {
 /// Closes the days before `until`, and builds the next filter. If that does not cover all closed
 /// days yet, the step is due again.
 pub(crate) async fn apply(session: &mut Session, inbox: &Inbox, until: Day) -> Result<()> {
-    let mut guard = Guard::load(session, inbox.name()).await?;
+    let mut guard = Guard::load_state(session, inbox).await?;
     // The first step of a rebuild always waits, for the writers that saw the sequence before the
     // reset. Its later steps need no wait, so that a long transaction cannot interrupt them.
     if guard.state.filter.is_none() || !guard.state.has_closed(until) {

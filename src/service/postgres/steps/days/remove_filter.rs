@@ -24,7 +24,7 @@ pub(crate) async fn apply(
     inbox: &Inbox,
     table: &QualifiedName,
 ) -> Result<()> {
-    let mut guard = Guard::load(session, inbox.name()).await?;
+    let mut guard = Guard::load_state(session, inbox).await?;
     writers::wait_for_writers(session, &mut guard).await?;
     filter::drop_old(session, &guard, table).await
 }

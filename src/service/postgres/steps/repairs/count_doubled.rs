@@ -26,7 +26,7 @@ pub(crate) const PROPERTIES: Properties = Properties {
 pub(crate) async fn apply(session: &mut Session, inbox: &Inbox) -> Result<()> {
     // The count must see the rows of all transactions that wrote during the exposure. The build of
     // the filter waits for them, but it may have failed.
-    let mut guard = Guard::load(session, inbox.name()).await?;
+    let mut guard = Guard::load_state(session, inbox).await?;
     if guard.state.filter.is_none() {
         writers::wait_for_writers(session, &mut guard).await?;
     }

@@ -1,0 +1,145 @@
+//! The rows of a table that somebody attaches may have bypassed the guard, whatever its day or its
+//! level in the partition tree.
+
+use serde_json::Value;
+
+use crate::support::{
+    eventually,
+    scenario::{FIRST_PARTITION, Scenario, attempt, commit, message_id},
+};
+
+const TOMORROW: &str = "inbox_2027_03_03";
+const ATTACH_TOMORROW: &str = "alter table inbox attach partition inbox_2027_03_03
+    for values from ('2027-03-03Z') to ('2027-03-04Z')";
+
+/// An inbox on its second day, whose guard has a filter.
+async fn second_day() -> Scenario {
+    let scenario = Scenario::inbox().await;
+    scenario.live_days(1).await;
+    scenario
+}
+
+/// Detaches a partition, and inserts message 2 into it.
+fn detach_and_load(partition: &str, day: &str) -> String {
+    format!(
+        "alter table inbox detach partition {partition};
+         insert into {partition} values ('{}', 'test', null, '{day}')",
+        message_id(2)
+    )
+}
+
+#[tokio::test]
+async fn rows_that_were_loaded_into_tomorrow_are_detected_whoever_attaches_it_again() {
+    for is_attached_by_hand in [true, false] {
+        let scenario = second_day().await;
+        let load = detach_and_load(TOMORROW, "2027-03-03");
+        scenario.app.execute(&load).await;
+        if is_attached_by_hand {
+            scenario.app.execute(ATTACH_TOMORROW).await;
+            assert_ne!(scenario.problems().await, [""; 0]);
+        }
+
+        scenario.run().await;
+        assert_eq!(scenario.deliver(2).await, Ok(0));
+        assert_eq!(scenario.problems().await, [""; 0]);
+        scenario.live_days(2).await;
+        assert_eq!(scenario.deliver(2).await, Ok(0), "by a later filter");
+    }
+}
+
+#[tokio::test]
+async fn a_partition_that_comes_back_empty_causes_neither_an_alarm_nor_a_rebuild() {
+    let scenario = second_day().await;
+    let reattach = format!("alter table inbox detach partition {TOMORROW}; {ATTACH_TOMORROW}");
+    scenario.app.execute(&reattach).await;
+    assert_eq!(scenario.problems().await, [""; 0]);
+    assert_eq!(scenario.run().await.done("filter"), [""; 0]);
+
+    scenario.skip_days(1);
+    assert_eq!(scenario.deliver(2).await, Ok(1));
+    assert_eq!(scenario.run().await.done("repair_guard"), [""; 0]);
+    assert_eq!(scenario.events("exposure").await, [Value::Null; 0]);
+}
+
+#[tokio::test]
+async fn rows_that_are_attached_beneath_an_adopted_partitioned_table_are_detected_and_counted() {
+    let scenario = Scenario::empty().await;
+    let table = "
+        create table inbox (message_id uuid, topic text, at date default current_date,
+            unique (message_id, at)) partition by range (at);
+        create table inbox_recent partition of inbox for values from ('2027-01-01') to (maxvalue)";
+    scenario.app.execute(table).await;
+    let adopt = ["adopt", "--yes", "--watch=0s", "--retention=7d"];
+    scenario.ok(&adopt).await;
+    scenario.live_days(3).await;
+
+    let attach = format!(
+        "create table archive (like inbox_recent including all);
+         insert into archive (message_id, at, inbox_day)
+         values ('{}', '2026-06-01', '2027-03-01'), ('{}', '2026-06-01', '2027-03-01');
+         alter table inbox_adopted attach partition archive
+             for values from (minvalue) to ('2027-01-01')",
+        message_id(1),
+        message_id(2)
+    );
+    scenario.app.execute(&attach).await;
+    assert_eq!(scenario.deliver(1).await, Ok(1), "before the run");
+
+    scenario.inboxd(&["run"]).run().await;
+    assert_eq!(scenario.deliver(2).await, Ok(0));
+    assert_eq!(
+        scenario.problems().await,
+        ["inbox: 1 message was accepted twice"]
+    );
+}
+
+#[tokio::test]
+async fn a_message_that_is_processed_twice_while_the_run_waits_for_a_writer_is_reported() {
+    let scenario = second_day().await;
+    scenario.ok(&["policy", "--ahead=2"]).await;
+    scenario.skip_days(1);
+    // The closing waits for this writer, which does not block a detach.
+    let lock = format!("lock {TOMORROW} in row exclusive mode");
+    let writer = scenario.open_transaction(&lock).await;
+
+    let meanwhile = async {
+        scenario.wait_for_closing().await;
+        let reattach = format!(
+            "{}; alter table inbox attach partition {FIRST_PARTITION}
+                 for values from ('2027-03-01Z') to ('2027-03-02Z')",
+            detach_and_load(FIRST_PARTITION, "2027-03-01")
+        );
+        scenario.app.execute(&reattach).await;
+        assert_eq!(scenario.deliver(2).await, Ok(1));
+        commit(writer).await;
+    };
+    tokio::join!(scenario.inboxd(&["run"]).run(), meanwhile);
+
+    assert_eq!(
+        scenario.problems().await,
+        ["inbox: 1 message was accepted twice"]
+    );
+}
+
+#[tokio::test]
+async fn a_partition_that_was_seen_unlogged_leaves_a_deduplication_gap_in_the_history() {
+    let scenario = second_day().await;
+    let set = |persistence| format!("alter table {FIRST_PARTITION} set {persistence}");
+    scenario.app.execute(&set("unlogged")).await;
+    scenario.inboxd(&["run"]).run().await;
+
+    scenario.server.crash();
+    scenario.server.resume();
+    eventually("the recovery", async || {
+        attempt(&scenario.app, &set("logged")).await.ok()
+    })
+    .await;
+    assert_eq!(scenario.deliver(1).await, Ok(1), "the crash has lost it");
+
+    scenario.run().await;
+    let gaps = scenario.events("exposure").await;
+    assert!(
+        matches!(&gaps[..], [gap] if gap.to_string().contains("was unlogged")),
+        "{gaps:?}"
+    );
+}

@@ -1,0 +1,102 @@
+//! A raised `schedule.lock_timeout` lets a failed wait for a lock block consumers once, at most.
+//!
+//! The waits are counted in the server's log, because their duration depends on the machine.
+
+use chrono::TimeDelta;
+use sqlx::PgConnection;
+
+use crate::support::{
+    Program, Server,
+    scenario::{Scenario, attempt_on, commit},
+};
+
+const UPDATE_ORDER: &str = "update orders set note = 'changed' where id = 1";
+
+/// An inbox with a foreign key to `orders`, and three partitions that are due to be created.
+async fn with_foreign_key(server: Server) -> Scenario {
+    let scenario = Scenario::on(server).await;
+    scenario.ok(&["init"]).await;
+    let orders = "create table orders (id int primary key, note text);
+        insert into orders values (1);
+        alter table inbox add order_id int references orders";
+    scenario.app.execute(orders).await;
+    scenario.skip_days(3);
+    scenario
+}
+
+fn with_lock_timeout(scenario: &Scenario, arguments: &[&str], timeout: &str) -> Program {
+    let config = format!("schedule.lock_timeout = '{timeout}'\nobserver.interval = '300ms'");
+    scenario.inboxd(arguments).config(&config)
+}
+
+fn failed_waits(scenario: &Scenario) -> usize {
+    let log = scenario.server.log();
+    log.matches("ERROR:  canceling statement due to").count()
+}
+
+async fn pid_of(session: &mut PgConnection) -> i32 {
+    let query = sqlx::query_scalar("select pg_backend_pid()");
+    query.fetch_one(session).await.unwrap()
+}
+
+#[tokio::test]
+async fn a_run_does_not_queue_behind_an_idle_transaction_and_the_status_names_it() {
+    let scenario = with_foreign_key(Server::start(&[])).await;
+    let mut idle = scenario.open_transaction(UPDATE_ORDER).await;
+    let pid = pid_of(&mut idle).await;
+    scenario.server.clock.step(TimeDelta::seconds(11));
+
+    let run = with_lock_timeout(&scenario, &["run", "--json"], "10s");
+    let run = run.run().await;
+    assert_eq!(run.done("create"), [""; 0]);
+    assert_eq!(failed_waits(&scenario), 0);
+    let problems = run.json()["status"]["problems"].to_string();
+    assert!(problems.contains(&format!("Session {pid} ")), "{problems}");
+
+    commit(idle).await;
+    assert_eq!(scenario.run().await.done("create").len(), 3);
+}
+
+#[tokio::test]
+async fn a_transaction_of_unknown_age_blocks_consumers_once_until_the_backoff_has_ended() {
+    let scenario = with_foreign_key(Server::start(&[])).await;
+    // inboxd's role may not see when a superuser's transaction began.
+    let mut idle = scenario.admin.connect().await;
+    let begin = format!("begin; {UPDATE_ORDER}");
+    attempt_on(&mut idle, &begin).await.unwrap();
+
+    // A manual run has no backoff.
+    for runs in 1..=2 {
+        with_lock_timeout(&scenario, &["run"], "1500ms").run().await;
+        assert_eq!(failed_waits(&scenario), runs);
+    }
+
+    let started = scenario.server.clock.now();
+    let service = with_lock_timeout(&scenario, &["serve"], "1500ms").start();
+    let status = service.status_after("/last_run/started_at", started).await;
+    assert_eq!(status["status"], "warning");
+    assert_eq!(failed_waits(&scenario), 2);
+
+    commit(idle).await;
+    scenario.server.clock.step(TimeDelta::minutes(2));
+    let run = service.send("POST", "/v1/runs").await;
+    assert!(run.status().is_success());
+    service.wait_for_verdict("healthy").await;
+}
+
+#[tokio::test]
+async fn a_run_queues_behind_autovacuum_which_then_yields() {
+    let server = Server::start(&[("autovacuum_naptime", "1")]);
+    let scenario = with_foreign_key(server).await;
+    let slow_vacuum = "grant pg_read_all_stats to app;
+        alter table orders
+            set (autovacuum_vacuum_cost_delay = 100, autovacuum_vacuum_cost_limit = 1);
+        insert into orders select generate_series(2, 100000)";
+    scenario.admin.execute(slow_vacuum).await;
+    let vacuum = "select from pg_stat_progress_vacuum where relid = 'orders'::regclass";
+    scenario.wait_for(vacuum).await;
+    scenario.server.clock.step(TimeDelta::seconds(11));
+
+    let run = with_lock_timeout(&scenario, &["run", "--json"], "10s");
+    assert_eq!(run.run().await.done("create").len(), 3);
+}
