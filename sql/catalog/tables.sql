@@ -114,7 +114,7 @@ attachments as materialized (
     select inhrelid, inhparent, inhrelid, xmin from pg_inherits
     where inhparent = any (array(select oid from parent)) and not inhdetachpending
     union all
-    select inhrelid, parent, partition, xmin
+    select inhrelid, parent, partition, pg_inherits.xmin
     from tree join pg_inherits on inhparent = oid and not inhdetachpending
   )
   select parent, json_agg(json_build_object(

@@ -15,7 +15,8 @@ begin
       with recursive tree (leaf, partition, attached_by) as (
         select inhrelid, inhrelid, xmin from pg_inherits where inhparent = inbox
         union all
-        select inhrelid, partition, xmin from tree join pg_inherits on inhparent = leaf
+        select inhrelid, partition, pg_inherits.xmin
+        from tree join pg_inherits on inhparent = leaf
       )
       select version
       from tree
