@@ -7,27 +7,11 @@ permissions:
   contents: read
 
 jobs:
-  # What a contributor runs. It needs only Rust and PostgreSQL, and so reports first.
-  quick:
+  all:
     runs-on: ubuntu-24.04
     container:
       image: rust:1.95-bookworm
       # The tests kill servers, which leaves orphaned processes and shared memory behind.
-      options: --init --shm-size=1g
-    timeout-minutes: 45
-    steps:
-      - uses: actions/checkout@v4
-      - run: rustup toolchain install
-      - uses: Swatinem/rust-cache@v2
-      - run: apt-get update && apt-get install --yes --no-install-recommends postgresql
-      - run: cargo test --locked --lib
-      - run: cargo test --locked --test behaviour
-
-  all:
-    needs: quick
-    runs-on: ubuntu-24.04
-    container:
-      image: rust:1.95-bookworm
       options: --init --shm-size=1g
     timeout-minutes: 90
     steps:
@@ -40,4 +24,5 @@ jobs:
         with: { node-version: 20 }
       - uses: mamba-org/setup-micromamba@v2
         with: { init-shell: none }
+      # Runs tests/quick first, and then the other tests.
       - run: .ci/run

@@ -4,7 +4,8 @@
 //!
 //! ```sh
 //! INBOXD_TEST_ROWS=5000000 \
-//!     cargo test --test behaviour adopt::under_load::ordinary -- --nocapture
+//!     cargo test --test behaviour adopt::under_load::ordinary -- \
+//!     --include-ignored --nocapture
 //! ```
 
 use std::sync::Arc;

@@ -4,7 +4,8 @@
 //! The number of a case is its seed. With more cases, or with other ones:
 //!
 //! ```sh
-//! TABLES=300 FIRST_TABLE=0 cargo test --test behaviour undo_twin -- --nocapture
+//! TABLES=300 FIRST_TABLE=0 cargo test --test behaviour undo_twin -- \
+//!     --include-ignored --nocapture
 //! ```
 
 use rand::{RngExt, SeedableRng, rngs::StdRng, seq::IndexedRandom, seq::SliceRandom};

@@ -3,7 +3,8 @@
 //! With 2 million rows:
 //!
 //! ```sh
-//! INBOXD_TEST_ROWS=2000000 cargo test --test behaviour undo_under_load -- --nocapture
+//! INBOXD_TEST_ROWS=2000000 cargo test --test behaviour undo_under_load -- \
+//!     --include-ignored --nocapture
 //! ```
 
 use std::time::{Duration, Instant};
