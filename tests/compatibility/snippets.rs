@@ -27,7 +27,10 @@ const NOT_RUN: [(&str, &str); 4] = [
         "deploy/quickstart --sample-messages",
         "builds the program and runs `inboxd serve --embedded`, which first_start.rs does",
     ),
-    ("tests/quick", "runs the tests, and CI calls it before this one"),
+    (
+        "tests/quick",
+        "runs the tests, and CI calls it before this one",
+    ),
     (
         "select create_distributed_table('tenant_inbox', 'tenant_id');",
         "needs Citus, and is run by tests/citus",

@@ -75,7 +75,8 @@ mod tests {
     #[test]
     fn messages_count_as_arriving_only_while_the_rows_keep_growing_after_the_failure() {
         // Each check has the seconds since the first failure, and the rows at that time.
-        let cases: [(&str, &[(i64, i64)], bool); 8] = [
+        type Check = (i64, i64);
+        let cases: [(&str, &[Check], bool); 8] = [
             ("only earlier messages", &[(0, 9), (5, 9)], false),
             ("a new message", &[(0, 9), (5, 10)], true),
             ("one counted late", &[(0, 9), (5, 10), (15, 10)], false),

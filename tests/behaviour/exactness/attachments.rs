@@ -69,6 +69,7 @@ async fn rows_that_are_attached_beneath_an_adopted_partitioned_table_are_detecte
             unique (message_id, at)) partition by range (at);
         create table inbox_recent partition of inbox for values from ('2027-01-01') to (maxvalue)";
     scenario.app.execute(table).await;
+    assert_eq!(scenario.deliver(3).await, Ok(1));
     let adopt = ["adopt", "--yes", "--watch=0s", "--retention=7d"];
     scenario.ok(&adopt).await;
     scenario.live_days(3).await;
@@ -76,7 +77,8 @@ async fn rows_that_are_attached_beneath_an_adopted_partitioned_table_are_detecte
     let attach = format!(
         "create table archive (like inbox_recent including all);
          insert into archive (message_id, at, inbox_day)
-         values ('{}', '2026-06-01', '2027-03-01'), ('{}', '2026-06-01', '2027-03-01');
+         select id, '2026-06-01', inbox_day
+         from inbox_recent, unnest(array['{}', '{}']::uuid[]) as id;
          alter table inbox_adopted attach partition archive
              for values from (minvalue) to ('2027-01-01')",
         message_id(1),
