@@ -257,8 +257,8 @@ impl Run {
         standbys::store_postponements(&mut self.session, &observation, &postponed).await
     }
 
-    /// Makes passes until no further step can be due, but at most [`MAX_PASSES`]. Returns the last pass,
-    /// with the observation from which it was planned.
+    /// Makes passes until no further step can be due, but at most [`MAX_PASSES`]. Returns the
+    /// last pass, with the observation from which it was planned.
     ///
     /// A rebuild of a large filter takes several passes, so that more urgent steps can come in
     /// between. Those passes do not count, because each brings the rebuild closer to its end.

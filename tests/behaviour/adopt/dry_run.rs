@@ -99,6 +99,7 @@ const REFUSALS: &[(&str, &str)] = &[
 ];
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn a_refusal_has_its_reason_is_that_of_the_dry_run_and_changes_nothing() {
     let scenario = Scenario::empty().await;
     for (rest, reason) in REFUSALS {

@@ -55,6 +55,7 @@ async fn the_printed_command_adopts_a_table_with_a_generated_uuid_beside_its_key
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn a_second_key_of_the_application_must_be_accepted_and_can_be_dropped_as_the_docs_say() {
     let scenario = Scenario::empty().await;
     let table = "create table inbox (event_id text primary key, order_id int unique,

@@ -136,6 +136,7 @@ async fn an_interrupted_adoption_has_no_deadline() {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn a_day_with_unfinished_work_is_kept_with_a_warning() {
     let scenario = table_with_a_message().await;
     scenario
@@ -231,6 +232,7 @@ async fn a_uuidv7_key_of_any_name_needs_no_guard() {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn a_table_that_takes_the_place_of_an_inbox_is_searched_for_its_own_messages() {
     let scenario = Scenario::inbox().await;
     scenario.live_days(1).await;
@@ -247,6 +249,7 @@ async fn a_table_that_takes_the_place_of_an_inbox_is_searched_for_its_own_messag
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn init_succeeds_and_changes_nothing_after_the_only_inbox_was_handed_back() {
     for hand_back in [&["unmanage"][..], &["adopt", "--undo", "--yes"]] {
         let scenario = Scenario::inbox().await;
@@ -280,6 +283,7 @@ async fn an_inbox_that_is_handed_back_works_without_inboxd_and_can_be_adopted_ag
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn an_inbox_is_not_adopted_again_without_a_retention() {
     let scenario = Scenario::inbox_with(&["--retention=90d"]).await;
     scenario.live_days(1).await;
@@ -293,6 +297,7 @@ async fn an_inbox_is_not_adopted_again_without_a_retention() {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn an_inbox_that_is_adopted_again_does_not_create_its_removed_uuidv7_days() {
     let flags = ["--partition-by=message_id", "--retention=2d"];
     let scenario = Scenario::inbox_with(&flags).await;

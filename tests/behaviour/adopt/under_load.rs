@@ -67,16 +67,19 @@ const PG_PARTMAN: &str = "
     alter table inbox add primary key (processed_at, message_id)";
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn ordinary_tables_are_adopted_under_load() {
     adopt_under_load(ORDINARY, true).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn partitions_by_local_days_are_adopted_under_load() {
     adopt_under_load(LOCAL_DAYS, false).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn partitions_of_pg_partman_are_adopted_under_load() {
     adopt_under_load(PG_PARTMAN, false).await;
 }

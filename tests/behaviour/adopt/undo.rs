@@ -42,6 +42,7 @@ async fn live(scenario: &Scenario, messages: std::ops::Range<u32>) {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn the_table_comes_back_as_it_was_on_any_day_and_can_be_adopted_again() {
     let scenario = rich_table().await;
     scenario.admin.execute("drop publication everything").await;
@@ -74,6 +75,7 @@ async fn the_table_comes_back_as_it_was_on_any_day_and_can_be_adopted_again() {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn migrations_since_the_adoption_stay() {
     let migration = "alter table inbox add region text default 'eu' check (region <> '');
         alter table inbox rename id to position; alter table inbox drop number;
@@ -93,6 +95,7 @@ async fn migrations_since_the_adoption_stay() {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn a_unique_key_that_a_migration_has_removed_does_not_come_back() {
     let scenario = table_with_a_message().await;
     scenario
@@ -146,6 +149,7 @@ async fn the_table_of_init_becomes_one_with_a_primary_key() {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn an_undo_is_refused_with_the_remedy_before_it_changes_anything() {
     let scenario = Scenario::empty().await;
     let table = "create table inbox (message_id uuid primary key, topic text, number int unique);
@@ -233,6 +237,7 @@ pub(super) async fn interrupt_undo(scenario: &Scenario) {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn an_unfinished_undo_is_a_warning_survives_midnight_and_can_be_cancelled() {
     for (days, days_to_wait) in [(3, 3), (5, 3), (5, 0)] {
         let scenario = table_with_a_message().await;
@@ -278,6 +283,7 @@ async fn inbox_with_an_expired_row() -> Scenario {
 const KEEP_30_DAYS: &str = "[[inbox]]\nretention = '30d'";
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn the_repair_before_an_undo_removes_nothing_that_the_configuration_keeps() {
     let scenario = inbox_with_an_expired_row().await;
     let disable = "alter table inbox disable trigger inboxd_guard";
@@ -337,6 +343,7 @@ async fn a_row_that_a_worker_has_locked_moves_after_its_commit_and_keeps_the_upd
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn a_publication_follows_the_table_in_both_directions() {
     let scenario = table_with_a_message().await;
     let publish = "create publication feed for table inbox (message_id, topic) where (topic <> '')

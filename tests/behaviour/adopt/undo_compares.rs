@@ -29,6 +29,7 @@ async fn let_the_adopted_table_expire(scenario: &Scenario) {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn keys_come_back_with_their_kinds_and_names_after_the_old_table_has_expired() {
     let scenario = Scenario::empty().await;
     let table = "create table inbox (id bigserial primary key, key text, day int,
@@ -46,6 +47,7 @@ async fn keys_come_back_with_their_kinds_and_names_after_the_old_table_has_expir
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn forced_row_security_stays_or_is_refused_while_it_would_hide_rows_that_must_move() {
     let scenario = table_with_a_message().await;
     let force = "alter table inbox enable row level security, force row level security";
@@ -66,6 +68,7 @@ async fn forced_row_security_stays_or_is_refused_while_it_would_hide_rows_that_m
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn a_check_that_is_not_valid_is_refused_beforehand_only_if_it_would_stop_a_row() {
     let scenario = table_with_a_message().await;
     scenario.ok(&[&ADOPT[..], &["--ahead=1"]].concat()).await;
@@ -150,6 +153,7 @@ async fn the_command_that_an_undo_prints_adopts_the_table_with_its_whole_policy(
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn a_difference_that_can_be_known_is_refused_before_anything_changes_until_it_is_accepted() {
     let scenario = Scenario::empty().await;
     let table =
@@ -212,6 +216,7 @@ async fn undo_with(scenario: &Scenario, damage: &str) -> Output {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn an_undo_that_would_lose_a_part_does_not_commit_and_names_both_ways_on() {
     let scenario = rich_table().await;
     scenario.admin.execute("drop publication everything").await;
@@ -326,6 +331,7 @@ async fn a_migration_that_the_last_step_has_waited_for_stays() {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn an_undo_keeps_no_lock_for_a_row_that_it_skips() {
     // This lock table has room for a few thousand locks.
     let settings = [

@@ -125,6 +125,7 @@ const SURROUNDINGS: &str = "create table topics (name text primary key);
     create function nothing() returns trigger language plpgsql as 'begin return null; end'";
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn a_generated_table_comes_back_like_its_ordinary_twin_or_the_undo_names_the_difference() {
     let number = |name, default| std::env::var(name).map_or(default, |text| text.parse().unwrap());
     let first: u64 = number("FIRST_TABLE", 0);

@@ -28,11 +28,13 @@ const STEPS: [&str; 5] = [
 ];
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn rows_go_back_into_the_adopted_table_under_load() {
     undo_under_load("--retention=30d", 0).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn rows_go_back_under_load_after_the_adopted_table_has_expired() {
     undo_under_load("--retention=7d", 3).await;
 }

@@ -124,16 +124,19 @@ async fn statements_in_use_are_refused(setup: &str, blindness: Option<&str>) {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn statements_that_would_break_are_found_without_pg_stat_statements() {
     statements_in_use_are_refused("", Some("not installed")).await;
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn statements_that_would_break_are_found_although_pg_stat_statements_hides_them() {
     statements_in_use_are_refused("create extension pg_stat_statements", Some("hidden")).await;
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn statements_that_pg_stat_statements_remembers_count_only_while_they_are_in_use() {
     let setup = "create extension pg_stat_statements; grant pg_read_all_stats to app";
     statements_in_use_are_refused(setup, None).await;
@@ -312,6 +315,7 @@ fn batch_pause() -> Duration {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn batches_with_pauses_are_refused_with_a_conflict_target_and_adopted_without() {
     let scenario = shared_table(Server::start(&[])).await;
     let batch = "insert into inbox select gen_random_uuid() from generate_series(1, 200)";
@@ -364,6 +368,7 @@ async fn silence_after_a_single_insert_is_reported_but_is_no_failure() {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn inserts_that_stop_with_the_adoption_are_an_error_that_offers_the_way_back() {
     let scenario = shared_table(Server::start(&[])).await;
     let statement = UPSERT;

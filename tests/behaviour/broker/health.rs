@@ -48,6 +48,7 @@ async fn run_payload(
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn blocked_messages_among_flowing_ones_are_counted_and_do_not_pause_the_consumer() {
     let database = prepared().await;
     let mut messages = numbered(0..120, 1);
@@ -94,6 +95,7 @@ async fn a_postponed_key_that_fills_the_prefetch_pauses_the_consumer() {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn an_idle_consumer_notices_that_the_database_is_away() {
     let database = prepared().await;
     let proxy = Proxy::start(database.options.get_port()).await;

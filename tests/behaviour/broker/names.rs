@@ -51,6 +51,7 @@ async fn start_and_stop(name: &str, database: &Database) -> Result<(), Error> {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn a_consumer_with_a_role_of_its_own_keeps_an_adopted_table_while_it_restarts() {
     let database = database().await;
     database

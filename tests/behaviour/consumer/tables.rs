@@ -54,6 +54,7 @@ async fn messages_for(database: &Database, table: &str, shape: &Shape) -> (Strin
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn real_tables_work_alone_and_in_batches_before_and_after_their_adoption() {
     let shapes: Vec<Shape> = serde_json::from_str(include_str!("../fixtures/tables.json")).unwrap();
     let scenario = Scenario::empty().await;

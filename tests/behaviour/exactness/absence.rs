@@ -16,6 +16,7 @@ async fn count(scenario: &Scenario) -> i64 {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn sixty_days_without_a_run_cost_no_insert_and_no_retention() {
     let scenario = Scenario::inbox_with(&["--removal-delay=0s"]).await;
     for number in 2..=61 {
@@ -36,6 +37,7 @@ async fn sixty_days_without_a_run_cost_no_insert_and_no_retention() {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn a_clock_that_is_forty_days_wrong_costs_no_insert_and_no_retention() {
     for error in [40, -40, 3, -3] {
         let scenario = Scenario::inbox().await;

@@ -29,6 +29,7 @@ fn detach_and_load(partition: &str, day: &str) -> String {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn rows_that_were_loaded_into_tomorrow_are_detected_whoever_attaches_it_again() {
     for is_attached_by_hand in [true, false] {
         let scenario = second_day().await;

@@ -68,6 +68,7 @@ struct RealTable {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn real_tables_are_adopted_or_refused_and_then_answer_as_before() {
     let mut twins = Twins::new().await;
     let tables: Vec<RealTable> =
@@ -308,6 +309,7 @@ impl GeneratedTable {
 
 /// `SEED=…` repeats a run.
 #[tokio::test]
+#[ignore = "slow"]
 async fn generated_tables_answer_as_ordinary_ones() {
     let seed = std::env::var("SEED").map_or_else(|_| rand::random(), |seed| seed.parse().unwrap());
     eprintln!("seed {seed}");

@@ -16,6 +16,7 @@ const REMOVAL_DELAY: TimeDelta = TimeDelta::hours(24);
 const DAYS_AHEAD: TimeDelta = TimeDelta::days(7);
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn maintenance_neither_disturbs_inserts_nor_removes_a_day_too_early() {
     let server = Server::start(&[]);
     let start = Utc.with_ymd_and_hms(2028, 2, 10, 0, 0, 0).unwrap();

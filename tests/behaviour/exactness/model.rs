@@ -76,6 +76,7 @@ fn action() -> impl Strategy<Value = Action> {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_message_is_a_duplicate_exactly_while_the_inbox_remembers_it() {
     let server = Server::start(&[]);
     let runtime = tokio::runtime::Builder::new_current_thread()

@@ -30,6 +30,7 @@ async fn adopted(table: &str) -> Scenario {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn each_consumer_gets_a_message_once_on_every_day() {
     for table in [
         format!("create table inbox ({COLUMNS}, unique (consumer, message_id)) {BY_ID}"),

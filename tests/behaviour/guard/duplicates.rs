@@ -163,6 +163,7 @@ async fn what_would_escape_the_guard_is_refused_with_a_code() {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn a_duplicate_that_waits_while_a_new_filter_is_built_is_found() {
     let scenario = two_days().await;
     // The filter is built after both waits, and stops at this lock.

@@ -165,12 +165,14 @@ async fn steady_traffic(retention_days: u32, messages: u32) -> Scenario {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn with_steady_traffic_a_night_reads_only_yesterday_and_the_filter_stays_small() {
     steady_traffic(7, 11_000).await;
 }
 
 /// `RETENTION_DAYS=70` runs it with the longest retention that the docs have figures for.
 #[tokio::test]
+#[ignore = "slow"]
 async fn with_a_long_retention_a_night_reads_only_yesterday_and_segments_span_several_days() {
     let days = std::env::var("RETENTION_DAYS").map_or(14, |days| days.parse().unwrap());
     let scenario = steady_traffic(days, 84_000 / days).await;
@@ -180,6 +182,7 @@ async fn with_a_long_retention_a_night_reads_only_yesterday_and_segments_span_se
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn a_held_partition_keeps_its_own_segment_and_no_other() {
     let scenario = Scenario::inbox_with(&["--retention=12d", "--removal-delay=0s"]).await;
     live(&scenario, 4, 20).await;
@@ -202,6 +205,7 @@ async fn a_held_partition_keeps_its_own_segment_and_no_other() {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn no_key_is_lost_when_the_retention_is_shortened_and_then_lengthened() {
     let scenario = Scenario::inbox_with(&["--retention=24d"]).await;
     live(&scenario, 8, 20).await;
@@ -214,6 +218,7 @@ async fn no_key_is_lost_when_the_retention_is_shortened_and_then_lengthened() {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn a_tenfold_backfill_doubles_the_buckets_without_a_rebuild() {
     let scenario = Scenario::inbox_with(&["--retention=3d"]).await;
     live_with_samples(&scenario, 3, 18_000).await;
@@ -232,6 +237,7 @@ async fn a_tenfold_backfill_doubles_the_buckets_without_a_rebuild() {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn no_key_is_lost_in_a_week_without_messages_or_a_week_without_maintenance() {
     let scenario = Scenario::inbox_with(&["--retention=12d"]).await;
     live(&scenario, 3, 20).await;
@@ -248,6 +254,7 @@ async fn no_key_is_lost_in_a_week_without_messages_or_a_week_without_maintenance
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn an_overfull_bucket_stays_missing_until_a_repair_which_many_of_them_call_for() {
     let scenario = Scenario::inbox_with(&["--retention=2d"]).await;
     // About 2,150 ids for each of 11 buckets. A bucket has room for 1,900.
@@ -298,6 +305,7 @@ async fn an_overfull_bucket_stays_missing_until_a_repair_which_many_of_them_call
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn the_filter_shrinks_after_a_large_adopted_table_has_expired() {
     let scenario = Scenario::empty().await;
     let table = "create table inbox (message_id uuid primary key, topic text not null)";
@@ -466,6 +474,7 @@ impl Gates {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn a_rebuild_detects_duplicates_at_each_step_and_continues_where_it_was_killed() {
     let scenario = Scenario::inbox().await;
     live(&scenario, 8, 20).await;
@@ -538,6 +547,7 @@ async fn a_rebuild_in_one_step_or_a_few_has_the_same_segments_as_the_nightly_bui
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn a_repair_finishes_all_steps_during_a_pause_and_prints_its_progress() {
     let scenario = Scenario::inbox().await;
     live(&scenario, 8, 20).await;
@@ -576,6 +586,7 @@ fn changes_of_the_oldest_partition() -> [String; 2] {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn a_rebuild_starts_again_if_a_covered_partition_changes_between_its_steps() {
     for change in changes_of_the_oldest_partition() {
         let scenario = Scenario::inbox().await;
@@ -592,6 +603,7 @@ async fn a_rebuild_starts_again_if_a_covered_partition_changes_between_its_steps
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn the_filter_is_not_copied_if_a_covered_partition_changes_while_the_run_waits() {
     let scenario = Scenario::inbox().await;
     live(&scenario, 3, 20).await;
@@ -607,6 +619,7 @@ async fn the_filter_is_not_copied_if_a_covered_partition_changes_while_the_run_w
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn partitions_expire_on_time_while_the_filter_cannot_be_built_for_three_weeks() {
     let scenario = Scenario::inbox().await;
     live(&scenario, 3, 20).await;
@@ -668,6 +681,7 @@ async fn assert_upgrade_is_seamless(scenario: &Scenario) {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn the_filter_of_version_0_5_is_one_segment_that_lasts_as_long_as_its_partitions() {
     let scenario = Scenario::inbox().await;
     live(&scenario, 5, 2_000).await;

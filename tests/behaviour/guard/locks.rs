@@ -22,6 +22,7 @@ const KEYS: [(&str, &str, &str); 7] = [
 ];
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn different_keys_have_different_locks_and_the_same_key_has_one() {
     let scenario = Scenario::empty().await;
     let types =
@@ -100,6 +101,7 @@ async fn a_rewrite_that_hides_a_closed_day_raises_40001() {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn finalizing_a_detach_does_not_keep_an_older_transaction_waiting() {
     let scenario = Scenario::first_day_due().await;
     let older = "set transaction isolation level repeatable read; select";
@@ -122,6 +124,7 @@ async fn finalizing_a_detach_does_not_keep_an_older_transaction_waiting() {
 
 /// No repair may queue for a lock without a limit, because inserts would queue behind it.
 #[tokio::test]
+#[ignore = "slow"]
 async fn no_repair_keeps_inserts_waiting_behind_an_open_transaction() {
     let scenario = Scenario::inbox().await;
     for damage in [

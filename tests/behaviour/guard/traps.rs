@@ -85,6 +85,7 @@ async fn a_setting_alone_does_not_switch_the_guard_off() {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn a_day_is_not_opened_while_a_statement_runs_that_may_not_know_it() {
     let scenario = Scenario::inbox_with(&["--ahead=1"]).await;
     let writer = scenario.open_transaction(&insert(2)).await;

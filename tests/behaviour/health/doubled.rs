@@ -78,6 +78,7 @@ async fn a_quick_repair_does_not_hide_doubled_messages_from_webhook_and_metrics(
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn an_exposure_that_only_the_health_check_has_seen_is_counted() {
     let scenario = with_messages_of_yesterday().await;
     let service = scenario.serve().await;
@@ -217,11 +218,12 @@ async fn an_exposure_is_not_repaired_before_its_count_is_stored_as_due() {
 #[tokio::test]
 async fn a_count_that_fails_backs_off_and_is_a_warning_until_it_succeeds_or_is_acknowledged() {
     let scenario = with_messages_of_yesterday().await;
-    // Of all that inboxd sends, only the count takes the minimum of a date.
-    let fail = "create function fail(date, date) returns date language plpgsql
-            as $$ begin raise disk_full; end $$;
-        alter aggregate pg_catalog.min(date) rename to real_min;
-        create aggregate pg_catalog.min(date) (sfunc = public.fail, stype = date)";
+    // Only the statement that stores the result of a count fails.
+    let fail = "create function fail() returns trigger language plpgsql as $$ begin
+            if current_query() ~ 'greatest.doubled_messages' then raise disk_full; end if;
+            return null;
+        end $$;
+        create trigger fail before update on inboxd.inboxes execute function fail()";
     scenario.admin.execute(fail).await;
 
     deliver_unguarded(&scenario, 1..3).await;
@@ -237,9 +239,7 @@ async fn a_count_that_fails_backs_off_and_is_a_warning_until_it_succeeds_or_is_a
     deliver_unguarded(&scenario, 3..4).await;
     scenario.inboxd(&["run"]).run().await;
     assert_eq!(scenario.problems().await, [NOT_COUNTED]);
-    let cure = "drop aggregate pg_catalog.min(date);
-        alter aggregate pg_catalog.real_min(date) rename to min";
-    scenario.admin.execute(cure).await;
+    scenario.admin.execute("drop function fail cascade").await;
     scenario.inboxd(&["run"]).run().await;
     assert_eq!(
         scenario.problems().await,

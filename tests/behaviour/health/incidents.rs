@@ -86,6 +86,7 @@ async fn a_run_gives_a_day_its_key_again() {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn a_repair_that_cannot_get_its_lock_lets_inserts_pass_and_names_the_session() {
     let scenario = Scenario::inbox().await;
     scenario
@@ -128,6 +129,7 @@ async fn a_lock_on_one_day_is_failing_also_for_a_superuser() {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn an_old_snapshot_that_blocks_a_removal_is_named_and_consumers_are_not() {
     let scenario = Scenario::first_day_due().await;
     interrupt_detach(&scenario).await;

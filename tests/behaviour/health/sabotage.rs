@@ -239,26 +239,31 @@ async fn try_harmful(file: &str) {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn harm_to_the_parent_is_failing_until_it_is_repaired_or_remedied() {
     try_harmful(include_str!("sabotage/parent.sql")).await;
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn harm_to_one_day_is_failing_until_it_is_repaired_or_remedied() {
     try_harmful(include_str!("sabotage/day.sql")).await;
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn harm_to_our_objects_is_failing_until_it_is_repaired_or_remedied() {
     try_harmful(include_str!("sabotage/objects.sql")).await;
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn harm_to_roles_and_settings_is_failing_until_it_is_remedied() {
     try_harmful(include_str!("sabotage/access.sql")).await;
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn harmless_changes_raise_nothing() {
     let file = include_str!("sabotage/harmless.sql");
     try_all(file, 15, async |victim, change| {

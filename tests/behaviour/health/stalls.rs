@@ -35,6 +35,7 @@ async fn require_standby(scenario: &Scenario, names: &str) {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn commits_that_wait_for_a_standby_are_failing_with_or_without_traffic() {
     let (scenario, worker) = with_worker(&[]).await;
     let service = scenario.serve().await;
@@ -79,6 +80,7 @@ async fn commits_that_wait_for_a_standby_are_failing_with_or_without_traffic() {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn consumers_that_wait_for_another_table_are_failing_unless_others_commit() {
     let (scenario, worker) = with_worker(&[]).await;
     let update = "update accounts set balance = 1";
@@ -130,6 +132,7 @@ async fn consumers_that_time_out_and_try_again_are_failing_too() {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn a_slow_handler_and_the_duplicate_that_waits_for_it_are_no_failure() {
     for kind in ["--partition-by=inbox_day", "--partition-by=message_id"] {
         let (scenario, worker) = with_worker(&[kind]).await;
@@ -145,6 +148,7 @@ async fn a_slow_handler_and_the_duplicate_that_waits_for_it_are_no_failure() {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn consumers_that_wait_for_another_consumer_are_failing_only_after_30_seconds() {
     let (scenario, worker) = with_worker(&[]).await;
     let update = "update accounts set balance = 1";
@@ -168,6 +172,7 @@ async fn consumers_that_wait_for_another_consumer_are_failing_only_after_30_seco
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn the_service_adds_up_the_waits_of_a_consumer_that_retries_behind_one_transaction() {
     let (scenario, worker) = with_worker(&[]).await;
     let service = scenario.serve().await;

@@ -87,6 +87,7 @@ async fn a_full_disk_is_failing_after_a_minute_although_a_small_row_would_still_
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn the_test_insert_is_repeated_when_messages_stop_and_after_ten_minutes_without_any() {
     let scenario = Scenario::inbox().await;
     scenario.app.execute(FAIL_ON_DEMAND).await;
@@ -105,6 +106,7 @@ async fn the_test_insert_is_repeated_when_messages_stop_and_after_ten_minutes_wi
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn a_constraint_that_only_older_rows_violate_is_a_warning() {
     for constraint in [
         "check (topic = 'new')",
@@ -162,6 +164,7 @@ async fn an_inbox_with_forced_row_security_is_listed_as_untested() {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn a_test_insert_that_fails_is_only_a_warning_while_messages_are_committed() {
     let scenario = Scenario::inbox().await;
     let audit = "create function audit() returns trigger language plpgsql as

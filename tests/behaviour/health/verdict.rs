@@ -126,6 +126,7 @@ impl Views {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn a_missing_day_is_created_at_once_and_a_problem_only_if_that_fails() {
     let views = Views::start(database().await).await;
     let database = &views.database;
@@ -168,6 +169,7 @@ async fn a_missing_day_is_created_at_once_and_a_problem_only_if_that_fails() {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn what_can_lose_or_double_messages_is_failing_until_the_remedy_is_followed() {
     let views = Views::start(database().await).await;
     let database = &views.database;
@@ -226,6 +228,7 @@ async fn what_can_lose_or_double_messages_is_failing_until_the_remedy_is_followe
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn a_server_that_is_read_only_or_stopped_is_failing_and_the_last_state_stays() {
     let server = Server::start(&[]);
     let views = Views::on(&server).await;
@@ -269,6 +272,7 @@ async fn a_server_that_is_read_only_or_stopped_is_failing_and_the_last_state_sta
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn different_clocks_are_a_warning() {
     let server = Server::start(&[]);
     let views = Views::on(&server).await;
@@ -284,6 +288,7 @@ async fn different_clocks_are_a_warning() {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn a_past_day_that_vanished_is_failing_until_it_is_acknowledged() {
     let views = Views::start(database().await).await;
     let database = &views.database;

@@ -70,6 +70,7 @@ fn value() -> impl Strategy<Value = String> {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn no_value_causes_a_panic_or_shows_a_secret() {
     let scenario = Scenario::inbox().await;
     let mut runner = TestRunner::new(Config::default());

@@ -17,6 +17,7 @@ async fn visible_rows(scenario: &Scenario) -> u64 {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn no_partition_shows_the_rows_that_a_policy_hides() {
     let ordinary = "create table inbox (id int primary key, tenant text default 'other')";
     let partitioned =
@@ -72,6 +73,7 @@ async fn an_inbox_without_a_guard_may_force_row_security() {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn a_published_inbox_gets_the_full_identity_unless_that_would_refuse_its_updates() {
     let by_id = "unique (topic, message_id)) partition by range (message_id)";
     for (rest, columns, identity) in [

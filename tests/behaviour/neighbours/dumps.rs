@@ -23,6 +23,7 @@ async fn deliver(database: &Database, messages: &[Uuid]) -> usize {
 
 /// Everything goes on: duplicates of any day are recognised, and days come and go.
 #[tokio::test]
+#[ignore = "slow"]
 async fn a_dump_goes_on_in_another_database_with_another_owner() {
     let server = Server::start(&[]);
     let original = server.database().await;

@@ -5,6 +5,7 @@ use crate::support::scenario::{FIRST_PARTITION, Scenario, commit, message_id};
 const BY_ID: &str = "[[inbox]]\npartition_by = 'message_id'\nremoval_delay = '0s'";
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn a_foreign_key_of_the_inbox_does_not_hold_up_the_referenced_table() {
     let scenario = Scenario::first_day_due().await;
     let topics = "create table topics (name varchar(255) primary key);

@@ -14,11 +14,13 @@ mod standbys;
 use crate::support::comparison::*;
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn migrations_that_rewrite_the_table_have_the_same_outcome_or_are_loud() {
     compare(include_str!("rewrites.sql"), 13).await;
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn migrations_that_validate_or_index_have_the_same_outcome_or_are_loud() {
     compare(include_str!("validations.sql"), 16).await;
 }

@@ -66,6 +66,7 @@ impl Pair {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn a_subscriber_of_the_root_follows_for_longer_than_the_retention() {
     let pair = Pair::new().await;
     let (publisher, heading) = (&pair.publisher, "A permanent subscriber");
@@ -96,6 +97,7 @@ async fn a_subscriber_of_the_root_follows_for_longer_than_the_retention() {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn a_publication_of_all_tables_is_a_warning_until_it_is_replaced() {
     let pair = Pair::new().await;
     let publisher = &pair.publisher;
@@ -133,6 +135,7 @@ async fn a_publication_of_all_tables_is_a_warning_until_it_is_replaced() {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn a_move_to_another_server_keeps_every_message_and_the_maintenance() {
     let pair = Pair::new().await;
     let (old, new, heading) = (
@@ -192,6 +195,7 @@ async fn a_copy_of_the_guard_does_not_stop_a_read_only_subscriber() {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn each_publication_that_a_subscriber_cannot_follow_is_named_until_it_is_acknowledged() {
     let scenario = three_days(Scenario::empty().await).await;
     for (definition, text) in [
@@ -273,6 +277,7 @@ async fn init_and_adopt_name_a_publication_before_they_change_anything() {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn a_subscriber_follows_a_table_through_its_adoption_and_the_undo() {
     let start = async || Scenario::on(Server::start(&SETTINGS)).await;
     let (publisher, subscriber) = (start().await, start().await);

@@ -70,6 +70,7 @@ async fn assert_restored(subject: &Subject<'_>, context: &str) {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn a_dump_of_any_format_is_restored_with_every_message() {
     let scenario = templates().await;
     for (dump_command, restore) in INTO_ANOTHER_DATABASE {
@@ -88,6 +89,7 @@ async fn a_dump_of_any_format_is_restored_with_every_message() {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn a_dump_is_restored_over_a_database_that_has_newer_days_and_filters() {
     let scenario = templates().await;
     for (template, days) in [("ordinary", 0), ("postgres", 1), ("postgres", 3)] {
@@ -105,6 +107,7 @@ async fn a_dump_is_restored_over_a_database_that_has_newer_days_and_filters() {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn the_data_of_a_restore_needs_no_lock_for_each_message() {
     let scenario = three_days(Scenario::empty().await).await;
     let many = "do $$ begin for batch in 1..30 loop

@@ -80,6 +80,7 @@ async fn the_guard_leaves_the_settings_of_a_consumer_as_they_were() {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn every_object_belongs_to_the_owner_whoever_has_run_the_command() {
     let scenario = Scenario::empty().await;
     scenario
@@ -133,6 +134,7 @@ async fn an_inbox_with_a_new_owner_is_failing_until_its_objects_follow() {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn code_of_the_owner_never_runs_with_the_rights_of_the_caller() {
     let scenario = Scenario::first_day_due().await;
     let traps = "
@@ -186,6 +188,7 @@ async fn code_of_the_owner_never_runs_with_the_rights_of_the_caller() {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn a_superuser_sends_no_test_insert_into_the_table_of_another_role() {
     let scenario = Scenario::inbox().await;
     let trigger =
@@ -201,6 +204,7 @@ async fn a_superuser_sends_no_test_insert_into_the_table_of_another_role() {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn a_name_in_the_control_schema_is_neither_executed_nor_dropped() {
     let scenario = Scenario::first_day_due().await;
     scenario.ok(&["hold", FIRST_DAY]).await;

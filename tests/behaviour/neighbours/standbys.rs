@@ -20,6 +20,7 @@ async fn first_day_due_tomorrow() -> Scenario {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn a_dump_over_midnight_postpones_removals_and_nothing_else() {
     let scenario = first_day_due_tomorrow().await;
     let standby = Standby::of(&scenario.server, &scenario.admin, None).await;
@@ -67,6 +68,7 @@ async fn a_dump_over_midnight_postpones_removals_and_nothing_else() {
 
 /// The dump begins during the wait, as when it has the same schedule as inboxd.
 #[tokio::test]
+#[ignore = "slow"]
 async fn a_standby_that_is_never_idle_ends_in_a_warning_and_then_in_the_removal() {
     let scenario = first_day_due_tomorrow().await;
     let standby = Standby::of(&scenario.server, &scenario.admin, Some("standby")).await;

@@ -23,10 +23,10 @@ $ pg_dump "$DB" --serializable-deferrable --format custom >/dev/null
 -- concurrent
 
 delete from inbox where ctid in (select ctid from inbox where topic = 'test' limit 50)
--- refused: a ctid alone
+-- refused: the same ctid can match
 
 update inbox set topic = 'done' where ctid in (select ctid from inbox limit 50)
--- refused: a ctid alone
+-- refused: the same ctid can match
 
 delete from inbox where (tableoid, ctid) in (select tableoid, ctid from inbox where topic = 'old')
 

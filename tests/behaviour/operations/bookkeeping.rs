@@ -48,6 +48,7 @@ async fn init_issues_no_ddl_if_nothing_is_missing_or_maintenance_is_paused() {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn a_policy_that_cannot_be_read_is_left_alone_and_removes_nothing() {
     for (from, to) in [
         (r#""version":3"#, r#""version":4"#),

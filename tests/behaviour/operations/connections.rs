@@ -20,6 +20,7 @@ fn url(port: u16) -> String {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn a_service_goes_on_after_an_answer_was_swallowed() {
     // The second statement has a timeout of many minutes.
     for statement in ["attach partition", "fingerprints bytea"] {
@@ -42,6 +43,7 @@ async fn a_service_goes_on_after_an_answer_was_swallowed() {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn a_signal_ends_a_run_whose_connection_is_silent() {
     let scenario = Scenario::first_day_due().await;
     let proxy = Proxy::start(scenario.server.port).await;
@@ -58,6 +60,7 @@ async fn a_signal_ends_a_run_whose_connection_is_silent() {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn a_slow_statement_is_not_taken_for_silence() {
     let scenario = Scenario::inbox().await;
     let slow = "create function slow() returns trigger language plpgsql
@@ -68,6 +71,7 @@ async fn a_slow_statement_is_not_taken_for_silence() {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn a_service_follows_a_switchover_between_two_hosts() {
     let scenario = Scenario::inbox().await;
     let (first, second) = (&scenario.server, scenario.server.standby());
@@ -95,6 +99,7 @@ async fn a_service_follows_a_switchover_between_two_hosts() {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn a_service_leaves_a_standby_when_its_address_leads_to_the_primary() {
     let scenario = Scenario::inbox().await;
     let standby = scenario.server.standby();

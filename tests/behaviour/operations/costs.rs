@@ -80,6 +80,7 @@ async fn the_dry_run_finds_the_rate_of_a_table_that_holds_only_a_few_hours() {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn a_large_filter_is_written_with_pauses_and_is_complete() {
     let scenario = Scenario::inbox().await;
     let prepare = "

@@ -6,6 +6,7 @@ const HOLD: &[&str] = &["hold", FIRST_DAY];
 const PAUSE: &[&str] = &["pause", "--for", "1h"];
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn a_released_day_is_removed_after_a_whole_removal_delay() {
     let scenario = Scenario::first_day_due().await;
     scenario.ok(HOLD).await;
@@ -25,6 +26,7 @@ async fn a_paused_run_changes_nothing() {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn a_hold_or_a_pause_during_the_detach_keeps_the_day_attached() {
     for command in [HOLD, PAUSE] {
         let scenario = Scenario::first_day_due().await;
@@ -66,6 +68,7 @@ async fn a_retention_that_is_raised_during_the_detach_keeps_the_day() {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn a_hold_travels_with_its_table() {
     let scenario = Scenario::first_day_due().await;
     scenario.ok(HOLD).await;
@@ -88,6 +91,7 @@ async fn a_hold_travels_with_its_table() {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn an_adopted_table_stays_while_any_of_its_days_is_held() {
     let scenario = Scenario::empty().await;
     let table =

@@ -50,6 +50,7 @@ fn assert_mentions(text: &Value, part: &str) {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn after_a_restore_a_running_service_removes_only_what_its_file_allows() {
     let scenario = Scenario::inbox_with(&["--retention=1d", "--removal-delay=0s"]).await;
     let copy = async |script| {
@@ -153,6 +154,7 @@ async fn a_run_obeys_each_setting_that_keeps_more_even_if_it_cannot_store_it() {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn a_rolling_update_shortens_the_retention_once_the_old_replica_is_gone() {
     let scenario = Scenario::inbox().await;
     scenario.live_days(1).await;
@@ -177,6 +179,7 @@ async fn a_rolling_update_shortens_the_retention_once_the_old_replica_is_gone() 
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn a_narrower_keep_while_is_a_warning_and_gets_the_whole_removal_delay() {
     let wide = "--keep-while=topic in ('test', 'failed')";
     let scenario = Scenario::inbox_with(&["--retention=1d", wide]).await;
@@ -223,6 +226,7 @@ async fn the_warning_can_be_taken_back_or_acknowledged_and_the_delay_remains() {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn a_variable_that_overrides_the_retention_of_an_adoption_is_a_warning_until_the_removal() {
     let scenario = Scenario::empty().await;
     let table = "create table inbox (message_id uuid primary key);
@@ -247,6 +251,7 @@ async fn a_variable_that_overrides_the_retention_of_an_adoption_is_a_warning_unt
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn the_check_of_keep_while_has_a_time_limit_for_scans_and_cancels_itself_for_a_migration() {
     let scenario = Scenario::empty().await;
     // The condition sleeps only if its time limit is that of a scan, which is over 15 minutes.

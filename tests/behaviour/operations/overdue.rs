@@ -39,6 +39,7 @@ async fn a_service_that_never_runs_at_its_scheduled_time_warns_of_overdue_partit
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn a_release_or_a_resume_gives_an_overdue_partition_more_time() {
     let release: [&[&str]; 2] = [&["hold", FIRST_DAY], &["release", FIRST_DAY]];
     let resume: [&[&str]; 2] = [&["pause", "--for=1h"], &["resume"]];

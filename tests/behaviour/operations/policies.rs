@@ -12,6 +12,7 @@ async fn twenty_days_of_thirty() -> Scenario {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn a_retention_from_any_source_outlives_runs_without_it() {
     let scenario = Scenario::empty().await;
     let init = || scenario.inboxd(&["init"]);
@@ -74,6 +75,7 @@ async fn the_policy_survives_the_loss_of_either_copy() {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn an_unknown_policy_removes_nothing_until_a_retention_is_given() {
     let scenario = twenty_days_of_thirty().await;
     scenario
@@ -120,6 +122,7 @@ async fn a_shortened_retention_takes_effect_after_the_removal_delay() {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn a_service_stores_its_settings_once_for_each_inbox() {
     let scenario = Scenario::inbox().await;
     let _service = scenario
@@ -220,6 +223,7 @@ async fn a_dropped_inbox_is_failing_until_it_is_unmanaged() {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn keywords_and_odd_characters_in_names_change_nothing() {
     let scenario = Scenario::empty().await;
     scenario

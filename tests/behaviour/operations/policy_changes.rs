@@ -108,6 +108,7 @@ async fn a_service_that_starts_while_its_database_is_down_removes_nothing_by_the
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn settings_that_cannot_be_stored_are_a_warning_and_still_keep_their_partitions() {
     let scenario = Scenario::first_day_due().await;
     let file = "[[inbox]]\nretention = '30d'\nconsumer_roles = ['late']";

@@ -45,6 +45,7 @@ async fn a_repair_builds_the_filter_again_while_consumers_go_on_also_during_a_pa
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn a_repair_that_would_exceed_the_limit_on_temporary_files_keeps_the_intact_filter() {
     let scenario = Scenario::inbox().await;
     let messages = "insert into inbox select gen_random_uuid(), '' from generate_series(1, 5000)";

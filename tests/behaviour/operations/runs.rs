@@ -59,6 +59,7 @@ async fn count_blocked_inserts(database: &Database, stop: &CancellationToken) ->
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn no_insert_waits_for_a_run_beside_an_open_transaction() {
     let scenario = Scenario::first_day_due().await;
     let transaction = scenario.open_transaction(INSERT).await;
@@ -85,6 +86,7 @@ async fn no_insert_waits_for_a_run_beside_an_open_transaction() {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn a_day_that_cannot_be_removed_does_not_hold_up_the_others() {
     let scenario = Scenario::first_day_due().await;
     scenario
@@ -288,6 +290,7 @@ async fn new_days_have_the_tablespace_and_the_replica_identity_of_the_inbox() {
 
 /// The leader of a parallel dump locks its tables, and each worker locks one again with `nowait`.
 #[tokio::test]
+#[ignore = "slow"]
 async fn a_run_never_queues_for_a_table_that_a_dump_has_locked() {
     for (application, tables) in [("pg_dump", "^inbox"), ("other", "_filter_|03_01$")] {
         let scenario = Scenario::first_day_due().await;

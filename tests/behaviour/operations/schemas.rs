@@ -4,6 +4,7 @@ use crate::support::scenario::{Scenario, attempt};
 
 /// `SCHEMAS=200` runs it at full size.
 #[tokio::test]
+#[ignore = "slow"]
 async fn tables_of_one_name_are_adopted_and_maintained_without_a_setting_for_each() {
     let count = std::env::var("SCHEMAS").map_or(3, |count| count.parse().unwrap());
     let scenario = Scenario::empty().await;

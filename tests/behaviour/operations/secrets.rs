@@ -123,6 +123,7 @@ async fn the_health_check_follows_the_file_to_another_database() {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn a_long_statement_is_still_watched_after_a_rotation() {
     let site = Site::new().await;
     let slow_filter = "

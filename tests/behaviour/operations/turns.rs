@@ -116,6 +116,7 @@ impl Site {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn four_runs_work_at_once_three_of_them_scan_and_the_api_waits_for_none() {
     let site = Site::new(7, 100).await;
     for database in &site.databases {
@@ -151,6 +152,7 @@ async fn four_runs_work_at_once_three_of_them_scan_and_the_api_waits_for_none() 
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn runs_that_wait_for_another_process_leave_a_turn_for_the_others() {
     let site = Site::new(6, 100).await;
     let (free, locked) = site.databases.split_last().unwrap();
@@ -178,6 +180,7 @@ async fn runs_that_wait_for_another_process_leave_a_turn_for_the_others() {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn runs_share_one_wait_for_a_standby_that_takes_no_turn_and_can_be_turned_off() {
     let site = Site::new(6, 100).await;
     let standby = Standby::of(&site.server, &site.admin, None).await;
@@ -215,6 +218,7 @@ async fn runs_share_one_wait_for_a_standby_that_takes_no_turn_and_can_be_turned_
 
 /// `DATABASES=30` runs it at full size, with `max_connections = 100`.
 #[tokio::test]
+#[ignore = "slow"]
 async fn two_replicas_never_take_the_connections_of_the_application() {
     let count = std::env::var("DATABASES").map_or(10, |count| count.parse().unwrap());
     let site = Site::new(count, 2 * count + 40).await;

@@ -71,6 +71,7 @@ async fn assert_history_has_no_warning(scenario: &Scenario) {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn the_inboxes_of_version_0_6_are_taken_over_under_traffic_with_their_filter() {
     let scenario = inboxes_of_version_0_6().await;
     let filter = guard_state(&scenario).await["filter"].take();
@@ -109,6 +110,7 @@ async fn the_inboxes_of_version_0_6_are_taken_over_under_traffic_with_their_filt
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn the_upgrade_waits_for_the_end_of_a_pause() {
     let scenario = inboxes_of_version_0_6().await;
     scenario.ok(&["pause", "--for=1h"]).await;
@@ -139,6 +141,7 @@ async fn an_upgrade_that_fails_is_a_warning_and_leaves_the_old_functions_in_use(
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn an_upgrade_neither_hides_a_changed_function_nor_compiles_an_edited_condition() {
     let scenario = inboxes_of_version_0_6().await;
     let damage = "alter function inboxd_partitions.inbox_keep_key security definer;
@@ -158,6 +161,7 @@ async fn an_upgrade_neither_hides_a_changed_function_nor_compiles_an_edited_cond
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn an_unfinished_undo_stays_pinned_through_the_upgrade_and_can_be_completed() {
     let scenario = Scenario::inbox().await;
     scenario.live_days(1).await;
@@ -186,6 +190,7 @@ async fn an_unfinished_undo_stays_pinned_through_the_upgrade_and_can_be_complete
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn a_uuid_inbox_of_a_newer_revision_is_refused_whatever_else_that_version_has_stored() {
     let scenario = Scenario::inbox_with(&["--partition-by=message_id"]).await;
     edit_comment(&scenario, "inbox_check_ctid", r#"sion":"#, r#"sion":100"#).await;

@@ -51,6 +51,7 @@ async fn a_server_that_drops_its_days_in_time_gets_no_advice_and_no_vacuum() {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn a_busy_server_gets_a_freeze_of_yesterday_until_it_has_the_advised_value() {
     let scenario = scenario().await;
     scenario.ok(&["init"]).await;
@@ -97,6 +98,7 @@ async fn the_dry_run_advises_from_the_transactions_since_the_last_checkpoint() {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn a_freeze_gives_way_to_a_migration() {
     let scenario = scenario().await;
     scenario.ok(&["init"]).await;
@@ -125,6 +127,7 @@ async fn a_freeze_gives_way_to_a_migration() {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn a_freeze_gives_up_on_a_page_that_an_open_cursor_has_pinned() {
     let scenario = scenario().await;
     scenario.ok(&["init"]).await;

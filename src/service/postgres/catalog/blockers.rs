@@ -144,7 +144,8 @@ pub(crate) async fn find_holders(
         };
         sql!(
             "table_oid = (
-               select pg_class.oid from pg_class join pg_namespace on pg_namespace.oid = relnamespace
+               select pg_class.oid from pg_class
+               join pg_namespace on pg_namespace.oid = relnamespace
                where nspname = {schema} and relname = {name}
              ) and {is_held_in_conflict}",
             schema = table.schema,

@@ -2,7 +2,8 @@
 //!
 //! A filter is never updated. There is one operation: the next filter is a copy of the current one
 //! without the segments whose partitions are gone, plus the next closed partitions. A rebuild
-//! begins without a filter, and repeats that operation if the partitions are too large for one step.
+//! begins without a filter, and repeats that operation if the partitions are too large for one
+//! step.
 
 use std::{cmp::Reverse, collections::BTreeSet, time::Duration};
 
