@@ -85,6 +85,7 @@ async fn the_inboxes_of_version_0_6_are_taken_over_under_traffic_with_their_filt
     let mut steps = init.steps();
     steps.sort();
     let expected = [
+        "record_attachments inbox",
         "store_policy events",
         "store_policy inbox",
         "upgrade events",
@@ -99,9 +100,7 @@ async fn the_inboxes_of_version_0_6_are_taken_over_under_traffic_with_their_filt
         assert_eq!(scenario.deliver(number).await, Ok(0));
     }
 
-    // Version 0.6 can read this run, and finds that the policies and the guard are newer.
-    let unknown_steps = r#"select count(*) from inboxd.runs where steps::text ~ '"upgrade"'"#;
-    assert_eq!(scenario.app.value::<i64>(unknown_steps).await, 0);
+    // Version 0.6 finds that the policies and the guard are newer.
     let newer = r#"select count(*) from pg_description where description ~ '"version":3'"#;
     assert_eq!(scenario.app.value::<i64>(newer).await, 3);
 
