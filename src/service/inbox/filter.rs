@@ -40,7 +40,7 @@ pub(crate) struct Filter {
     /// The filter covers every `inbox_day` before this day.
     pub(crate) until: Day,
     /// The [`Parent::table_version`] of the inbox for which the filter was built.
-    #[serde(default)]
+    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) table_version: Option<String>,
     /// Up to version 0.6, each partition's [`Relation::attachment`] when the filter was built.
     #[serde(default)]
@@ -145,8 +145,12 @@ pub(crate) struct Segment {
     pub(crate) messages: i64,
     /// An estimate of the surplus fingerprints that the splitting of buckets has left behind.
     /// Version 0.6 did not record them.
-    #[serde(default)]
+    #[serde(default, skip_serializing_if = "is_zero")]
     pub(crate) copies: i64,
+}
+
+fn is_zero(number: &i64) -> bool {
+    *number == 0
 }
 
 impl Segment {
