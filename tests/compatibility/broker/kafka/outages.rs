@@ -10,6 +10,12 @@ const MANY: usize = 10_000;
 /// Starts a consumer, and runs the script once it has committed an offset in partition 0.
 async fn while_consuming(script: impl AsyncFnOnce(&Kafka, &Database, &Health)) {
     let (broker, database) = (start_mock().await, prepared().await);
+    // In later versions, the mock crashes when it answers a fetch of a partition without a leader.
+    let (cluster, _) = broker.mock();
+    cluster
+        .apiversion(Request::Fetch, Some(0), Some(11))
+        .unwrap();
+
     let consumer = consumer(&database.pool);
     let health = consumer.health();
     let script = async {
