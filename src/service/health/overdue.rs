@@ -51,7 +51,8 @@ pub(super) fn problem(
 }
 
 /// Whether a problem of this kind says why the partition has not been removed. `Removal` includes
-/// the partitions that `keep_while` keeps.
+/// the partitions that `keep_while` keeps. The service adds the problems of its scheduler later,
+/// with `Snapshot::add_scheduler_problem`.
 fn explains(kind: ProblemKind, partition: &Partition) -> bool {
     match kind {
         ProblemKind::Removal

@@ -78,7 +78,7 @@ impl Snapshot {
 
     /// Adds a problem of the service's runs, and updates the status. It replaces the warnings about
     /// overdue partitions, which it explains.
-    pub(crate) fn add_problem(&mut self, problem: Problem) {
+    pub(crate) fn add_scheduler_problem(&mut self, problem: Problem) {
         self.problems
             .retain(|other| other.kind != ProblemKind::OverduePartition);
         // The sort is stable, so the new problem comes first among those of its severity.

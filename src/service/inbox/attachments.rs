@@ -27,7 +27,7 @@ pub(crate) struct NewAttachments<'a> {
     /// Those that hide no rows from the guard, and only have to be recorded.
     pub(crate) harmless: Vec<&'a Attachment>,
     /// Those whose rows may have bypassed the guard.
-    pub(crate) suspect: Vec<&'a Attachment>,
+    pub(crate) unchecked: Vec<&'a Attachment>,
 }
 
 impl<'a> NewAttachments<'a> {
@@ -59,7 +59,7 @@ impl<'a> NewAttachments<'a> {
             if is_explained || attachment.is_empty {
                 new.harmless.push(attachment);
             } else {
-                new.suspect.push(attachment);
+                new.unchecked.push(attachment);
             }
         }
         new
@@ -96,15 +96,15 @@ mod tests {
     use super::*;
     use crate::service::fixtures::*;
 
-    /// The harmless and the suspect tables.
+    /// The harmless and the unchecked tables.
     fn sorted(facts: &Facts) -> [String; 2] {
         let new = NewAttachments::of(&facts.table);
-        [new.harmless, new.suspect].map(|list| brief(list.iter().map(|table| &table.name)))
+        [new.harmless, new.unchecked].map(|list| brief(list.iter().map(|table| &table.name)))
     }
 
-    fn suspects(facts: &Facts) -> String {
-        let [_, suspects] = sorted(facts);
-        suspects
+    fn unchecked(facts: &Facts) -> String {
+        let [_, unchecked] = sorted(facts);
+        unchecked
     }
 
     /// Attaches the table `part` beneath day 18.
@@ -119,7 +119,7 @@ mod tests {
     }
 
     #[test]
-    fn a_table_that_is_attached_with_rows_is_suspect_whatever_its_day() {
+    fn a_table_that_is_attached_with_rows_needs_a_check_whatever_its_day() {
         cases! {
             given facts = Facts::guarded();
             check sorted(&facts);
@@ -145,7 +145,7 @@ mod tests {
         };
         cases! {
             given facts = Facts::guarded();
-            check suspects(&facts);
+            check unchecked(&facts);
 
             facts.restore() => "";
             { facts.restore(); facts.change_guard(|state| state.filter = None) } => "";
@@ -168,7 +168,7 @@ mod tests {
 
         cases! {
             given facts = old.clone();
-            check suspects(&facts);
+            check unchecked(&facts);
 
             unchanged() => "";
             facts.attach(25) => "";

@@ -55,7 +55,7 @@ pub(super) fn find(table: &Parent, key: &Key) -> Vec<GuardDefect> {
     {
         defects.push(GuardDefect::Filter);
     }
-    if !NewAttachments::of(table).suspect.is_empty() {
+    if !NewAttachments::of(table).unchecked.is_empty() {
         defects.push(GuardDefect::UnknownRows);
     }
     if is_bypassed(objects, &state) {

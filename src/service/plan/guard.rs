@@ -45,7 +45,7 @@ pub(super) fn open(inbox: &Inbox, earlier: &[Step], now: DateTime<Utc>) -> Optio
     Some(Step::new(inbox, Phase::Open, Action::Open(days), reason))
 }
 
-/// Plans to record the harmless attachments, before their tables get rows and look suspect.
+/// Plans to record the harmless attachments, before their tables get rows.
 pub(super) fn record_attachments(inbox: &Inbox) -> Option<Step> {
     let table = &inbox.parent;
     if NewAttachments::of(table).harmless.is_empty() || !table.can_record_attachments() {

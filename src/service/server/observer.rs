@@ -273,7 +273,7 @@ impl Observer {
     /// Adds the problems that only the service knows: its runs are overdue, or leave no record.
     fn add_scheduler_problems(&self, snapshot: &mut Snapshot) {
         if let Some(problem) = self.overdue_problem(snapshot) {
-            snapshot.add_problem(problem);
+            snapshot.add_scheduler_problem(problem);
         }
 
         // Skip a failure from before the end of the last outage: that outage was already reported.
@@ -291,7 +291,7 @@ impl Observer {
             snapshot
                 .problems
                 .retain(|other| other.kind != ProblemKind::RunFailed);
-            snapshot.add_problem(problem);
+            snapshot.add_scheduler_problem(problem);
         }
     }
 

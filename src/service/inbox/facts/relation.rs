@@ -171,7 +171,7 @@ pub(crate) struct Attachment {
     /// The `xmin` of the table's guard trigger.
     pub(crate) guard_version: Option<String>,
     pub(crate) is_guard_disabled: bool,
-    /// Whether inboxd has looked into the table and found no row. It looks only into suspect ones.
+    /// Whether inboxd has looked into the table and found no row. It looks only into unchecked ones.
     #[serde(skip)]
     pub(crate) is_empty: bool,
 }

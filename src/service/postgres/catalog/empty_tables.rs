@@ -7,11 +7,11 @@ use crate::service::{
     postgres::{Role, Session, sql},
 };
 
-/// Sets [`Attachment::is_empty`] for the suspect tables. It stops at the first one with rows,
+/// Sets [`Attachment::is_empty`] for the unchecked tables. It stops at the first one with rows,
 /// because the repair which that table needs covers the others too.
 pub(super) async fn find(session: &mut Session, table: &mut Parent) -> Result<()> {
     let mut empty = Vec::new();
-    for attachment in NewAttachments::of(table).suspect {
+    for attachment in NewAttachments::of(table).unchecked {
         match is_empty(session, attachment, &table.owner).await {
             Ok(true) => empty.push(attachment.oid),
             Err(error) if error.kind == ErrorKind::Unreachable => return Err(error),
