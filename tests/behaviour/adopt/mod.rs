@@ -136,7 +136,6 @@ async fn an_interrupted_adoption_has_no_deadline() {
 }
 
 #[tokio::test]
-#[ignore = "slow"]
 async fn a_day_with_unfinished_work_is_kept_with_a_warning() {
     let scenario = table_with_a_message().await;
     scenario

@@ -130,7 +130,6 @@ async fn statements_that_would_break_are_found_without_pg_stat_statements() {
 }
 
 #[tokio::test]
-#[ignore = "slow"]
 async fn statements_that_would_break_are_found_although_pg_stat_statements_hides_them() {
     statements_in_use_are_refused("create extension pg_stat_statements", Some("hidden")).await;
 }

@@ -68,6 +68,7 @@ async fn an_insert_is_checked_also_if_its_query_has_a_copy() {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn a_copy_and_a_row_with_its_own_day_pass_and_are_reported_and_counted() {
     let scenario = closed_yesterday().await;
     let copy = format!(

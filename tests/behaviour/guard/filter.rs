@@ -520,6 +520,7 @@ async fn a_rebuild_detects_duplicates_at_each_step_and_continues_where_it_was_ki
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn a_rebuild_in_one_step_or_a_few_has_the_same_segments_as_the_nightly_builds() {
     let scenario = Scenario::inbox().await;
     live(&scenario, 5, 20).await;

@@ -199,14 +199,13 @@ async fn a_test_insert_that_fails_is_only_a_warning_while_messages_are_committed
 }
 
 #[tokio::test]
+#[ignore = "needs the privilege to mount a file system"]
 async fn a_full_disk_for_temporary_files_is_a_warning_that_hides_no_accepted_duplicate() {
     let scenario = Scenario::inbox().await;
     scenario.live_days(1).await;
     let temporary = scenario.server.folder.join("data/base/pgsql_tmp");
     let _ = std::fs::remove_dir(&temporary);
-    let Some(disk) = SmallDisk::mount(&scenario) else {
-        return;
-    };
+    let disk = SmallDisk::mount(&scenario).unwrap();
     std::os::unix::fs::symlink(&disk.0, temporary).unwrap();
     drop(std::fs::write(disk.0.join("filler"), vec![0; 5_000_000]));
 

@@ -26,6 +26,7 @@ async fn migrations_that_validate_or_index_have_the_same_outcome_or_are_loud() {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn maintenance_tools_and_cleanup_jobs_have_the_same_outcome_or_are_loud() {
     compare(include_str!("tools.sql"), 15).await;
 }

@@ -195,7 +195,6 @@ async fn a_copy_of_the_guard_does_not_stop_a_read_only_subscriber() {
 }
 
 #[tokio::test]
-#[ignore = "slow"]
 async fn each_publication_that_a_subscriber_cannot_follow_is_named_until_it_is_acknowledged() {
     let scenario = three_days(Scenario::empty().await).await;
     for (definition, text) in [

@@ -40,7 +40,6 @@ async fn pid_of(session: &mut PgConnection) -> i32 {
 }
 
 #[tokio::test]
-#[ignore = "slow"]
 async fn a_run_does_not_queue_behind_an_idle_transaction_and_the_status_names_it() {
     let scenario = with_foreign_key(Server::start(&[])).await;
     let mut idle = scenario.open_transaction(UPDATE_ORDER).await;
@@ -59,7 +58,6 @@ async fn a_run_does_not_queue_behind_an_idle_transaction_and_the_status_names_it
 }
 
 #[tokio::test]
-#[ignore = "slow"]
 async fn a_transaction_of_unknown_age_blocks_consumers_once_until_the_backoff_has_ended() {
     let scenario = with_foreign_key(Server::start(&[])).await;
     // inboxd's role may not see when a superuser's transaction began.

@@ -71,7 +71,6 @@ async fn a_slow_statement_is_not_taken_for_silence() {
 }
 
 #[tokio::test]
-#[ignore = "slow"]
 async fn a_service_follows_a_switchover_between_two_hosts() {
     let scenario = Scenario::inbox().await;
     let (first, second) = (&scenario.server, scenario.server.standby());

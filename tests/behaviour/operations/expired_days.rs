@@ -8,7 +8,6 @@ use crate::support::{
 };
 
 #[tokio::test]
-#[ignore = "slow"]
 async fn the_service_removes_a_day_only_at_the_times_of_its_schedule() {
     let scenario = Scenario::first_day_due().await;
     let set_clock = |day, hour| {

@@ -120,7 +120,6 @@ async fn a_first_look_needs_no_database() {
 }
 
 #[tokio::test]
-#[ignore = "slow"]
 async fn sample_messages_show_as_messages_and_duplicates() {
     let folder = tempfile::tempdir().unwrap();
     std::fs::set_permissions(&folder, Permissions::from_mode(0o755)).unwrap();

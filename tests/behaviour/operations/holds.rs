@@ -91,7 +91,6 @@ async fn a_hold_travels_with_its_table() {
 }
 
 #[tokio::test]
-#[ignore = "slow"]
 async fn an_adopted_table_stays_while_any_of_its_days_is_held() {
     let scenario = Scenario::empty().await;
     let table =

@@ -116,7 +116,6 @@ impl Site {
 }
 
 #[tokio::test]
-#[ignore = "slow"]
 async fn four_runs_work_at_once_three_of_them_scan_and_the_api_waits_for_none() {
     let site = Site::new(7, 100).await;
     for database in &site.databases {
@@ -180,7 +179,6 @@ async fn runs_that_wait_for_another_process_leave_a_turn_for_the_others() {
 }
 
 #[tokio::test]
-#[ignore = "slow"]
 async fn runs_share_one_wait_for_a_standby_that_takes_no_turn_and_can_be_turned_off() {
     let site = Site::new(6, 100).await;
     let standby = Standby::of(&site.server, &site.admin, None).await;

@@ -71,7 +71,6 @@ async fn assert_history_has_no_warning(scenario: &Scenario) {
 }
 
 #[tokio::test]
-#[ignore = "slow"]
 async fn the_inboxes_of_version_0_6_are_taken_over_under_traffic_with_their_filter() {
     let scenario = inboxes_of_version_0_6().await;
     let filter = guard_state(&scenario).await["filter"].take();

@@ -51,7 +51,6 @@ async fn a_server_that_drops_its_days_in_time_gets_no_advice_and_no_vacuum() {
 }
 
 #[tokio::test]
-#[ignore = "slow"]
 async fn a_busy_server_gets_a_freeze_of_yesterday_until_it_has_the_advised_value() {
     let scenario = scenario().await;
     scenario.ok(&["init"]).await;
