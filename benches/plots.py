@@ -1,8 +1,9 @@
 """Draws SVG files with gnuplot."""
 import subprocess
+from itertools import cycle
 from statistics import median
 
-BLUE, GREY = "0x0072b2", "0xb0b7bf"
+BLUE, ORANGE, GREY = "0x0072b2", "0xd55e00", "0xb0b7bf"
 
 
 def number(value):
@@ -38,3 +39,17 @@ def bars(path, title, panels):
             "$bars using 4:0:6 with labels left offset 0.6,0",
             "unset ytics"]
     draw(path, 320, commands)
+
+
+def latencies(path, title, lines):
+    """Each line is a list of seconds since the start of the cleanup, and milliseconds."""
+    commands = [f'set title "{title}"', "set border 3; set grid ytics; set logscale y",
+                "set key below", 'set xlabel "seconds since the start of the nightly cleanup"',
+                'set ylabel "p99 latency, ms"',
+                "set arrow from 0, graph 0 to 0, graph 1 nohead dashtype 2"]
+    others, drawn = cycle([ORANGE, GREY]), []
+    for index, (name, points) in enumerate(lines.items()):
+        commands.append(data(f"line{index}", points))
+        colour = BLUE if "inboxd" in name else next(others)
+        drawn.append(f'$line{index} with lines linewidth 2 lc rgb {colour} title "{name}"')
+    draw(path, 380, [*commands, "plot " + ", ".join(drawn)])

@@ -15,7 +15,7 @@ from datetime import date, timedelta
 
 import report
 import speed
-from server import private_server, progress, wait, wait_until
+from server import private_server, progress, wait
 from tables import INBOXD, NEWEST_FILTER
 
 INBOX = f"--inbox={INBOXD.schema}.inbox"
@@ -52,6 +52,7 @@ LABELS = {
     "wal_mb": "WAL, including that of the consumers, MB",
     "longest_ms": "slowest insert meanwhile, ms",
     "p99_ms": "p99 of the inserts meanwhile, ms",
+    "behind_ms": "longest delay behind the schedule meanwhile, ms",
     "control_ms": "slowest insert afterwards, ms",
     "filter_bytes": "filter with its index, bytes for each id",
 }
@@ -70,7 +71,6 @@ class LargeInbox:
         self.days = range(options.retention + 1)
         self.per_day = options.messages // len(self.days)
         self.consumers = speed.Comparison(server, [], options.retention, options)
-        self.next_number = 0
 
     def date(self, day):
         return self.server.clock.midnight.date() + timedelta(days=day)
@@ -140,14 +140,8 @@ class LargeInbox:
 
     def with_consumers(self, meanwhile):
         """Inserts new ids until `meanwhile` returns, and returns the inserts' times."""
-        self.next_number += 10**9  # beyond the numbers that any earlier call has used
-        sending = "select count(*) from pg_stat_activity where query like 'insert into inbox%'"
-        with self.consumers.send(INBOXD, speed.LOADS["new"], self.next_number, "-T86400",
-                                 f"--rate={self.options.rate}") as (pgbench, result):
-            wait_until(lambda: self.server.sql(sending) != "0", "the first insert", seconds=60)
-            meanwhile()
-            pgbench.send_signal(signal.SIGALRM)  # as if its time were over
-        return result
+        return self.consumers.send_during(meanwhile, INBOXD, speed.LOADS["new"],
+                                          f"--rate={self.options.rate}")
 
     def watch(self, command):
         """Runs a command of inboxd, and samples its transactions and the disk space."""
@@ -188,6 +182,7 @@ class LargeInbox:
         size = int(server.sql(f"select pg_total_relation_size('{new_filter}')", table=INBOXD))
         figures.update(covered_millions=ids / 1e6, filter_bytes=size / ids,
                        longest_ms=inserts["longest_ms"], p99_ms=inserts["p99_ms"],
+                       behind_ms=inserts["since_due"]["longest_ms"],
                        control_ms=control["longest_ms"])
         progress(f"{command}: {figures}")
         assert new_filter != old_filter, f"`inboxd {command}` has built no filter"

@@ -9,7 +9,9 @@ import signal
 import subprocess
 import tempfile
 import time
+from collections import defaultdict
 from dataclasses import dataclass, replace
+from itertools import chain
 from pathlib import Path
 
 import tables
@@ -23,6 +25,8 @@ WITH_WORK = """
     {insert};
     update accounts set balance = balance + 1 where id = :account;
     commit;"""
+CREATE_ACCOUNTS = ("create table accounts (id int primary key, balance int default 0)",
+                   "insert into accounts select generate_series(1, 100000)")
 SELECT_FIRST = f"""
     begin;
     select from inbox where message_id = {tables.RANDOM.values.format(NUMBER)};
@@ -34,6 +38,7 @@ UPDATE = f"""
 SORTED = "order by 1, 2"
 BATCH_TURN_FACTOR = 10  # batches are so fast that a usual turn would be over at once
 CONTROL_SECONDS = 30  # the most time for which messages are watched after a night's run
+TIMELINE_SECONDS = 5
 
 
 @dataclass(frozen=True)
@@ -60,10 +65,22 @@ LOADS = {
 }
 
 
-def transaction_ms(line):
-    """Reads a line of pgbench's log. With --rate, the wait for a free client does not count."""
-    _, _, total_us, _, _, _, *lag_us = map(int, line.split())
-    return (total_us - sum(lag_us)) / 1000
+def latencies(milliseconds):
+    times = sorted(milliseconds)
+    return {"p99_ms": times[len(times) * 99 // 100], "longest_ms": times[-1]}
+
+
+def read_logs(folder):
+    """Reads pgbench's logs. With --rate, only `since_due` counts the wait for a free client."""
+    rows = [list(map(int, line.split()))
+            for log in folder.iterdir() for line in log.read_text().splitlines()]
+    start, periods, started = min(row[4] for row in rows), defaultdict(list), []
+    for _, _, total_us, _, second, _, *lag_us in rows:
+        started.append((total_us - sum(lag_us)) / 1000)
+        periods[(second - start) // TIMELINE_SECONDS].append(total_us / 1000)
+    timeline = [latencies(periods[period])["p99_ms"] for period in sorted(periods)]
+    since_due = latencies(chain(*periods.values())) | {"timeline": timeline}
+    return latencies(started) | {"since_due": since_due}
 
 
 def choose_loads(options):
@@ -84,6 +101,7 @@ class Comparison:
         self.server, self.retention, self.options = server, retention, options
         self.per_day = options.messages // retention
         self.next_number = dict.fromkeys(compared, retention * self.per_day + self.per_day // 2)
+        self.unused_number = options.messages
 
     def fill(self):
         server = self.server
@@ -91,9 +109,7 @@ class Comparison:
         server.start(fsync="off", full_page_writes="off", max_wal_size="2GB", work_mem="256MB")
         server.sql("create database baseline")
         for table in tables.INBOXD, tables.BASELINE:
-            server.sql("create extension pg_prewarm",
-                       "create table accounts (id int primary key, balance int default 0)",
-                       "insert into accounts select generate_series(1, 100000)", table=table)
+            server.sql("create extension pg_prewarm", *CREATE_ACCOUNTS, table=table)
         tables.define_uuid_v7(server, self.per_day)
         for table in self.next_number:
             table.create(server, self.retention)
@@ -151,12 +167,12 @@ class Comparison:
             where schemaname = current_schema and relname <> 'inbox_keys'""", table=table))
 
     def warm(self, table):
-        """Loads indexes and filter, as if the server had no other table."""
+        """Loads indexes and filter, as if the server had no other table. The newest come last."""
         self.server.sql("""
-            select sum(pg_prewarm(oid)) from pg_class
+            select pg_prewarm(oid) from pg_class
             where relnamespace = current_schema::regnamespace
-                and (relkind = 'i' or relkind = 'r' and relname like '%filter%')""",
-                        "checkpoint", table=table)
+                and (relkind = 'i' or relkind = 'r' and relname like '%filter%')
+            order by oid""", "checkpoint", table=table)
 
     @contextlib.contextmanager
     def send(self, table, load, first, *limits):
@@ -180,23 +196,23 @@ class Comparison:
                 wait(pgbench)
             finally:
                 pgbench.kill()
-            times = sorted(transaction_ms(line) for log in Path(logs).iterdir()
-                           for line in log.read_text().splitlines())
-        result.update(rate=float(re.search(r"tps = ([\d.]+)", output)[1]) * load.batch,
-                      p99_ms=times[len(times) * 99 // 100], longest_ms=times[-1])
+            result.update(read_logs(Path(logs)))
+        result["rate"] = float(re.search(r"tps = ([\d.]+)", output)[1]) * load.batch
+
+    def send_during(self, meanwhile, table, load, *limits):
+        """Sends new messages until `meanwhile` returns, and returns the results."""
+        self.unused_number += 10**9
+        has_sent = """select count(*) from pg_stat_activity
+                      where application_name = 'pgbench' and query ~ '^(insert|commit)'"""
+        with self.send(table, load, self.unused_number, "-T86400", *limits) as (pgbench, result):
+            wait_until(lambda: self.server.sql(has_sent) != "0", "the first message", seconds=60)
+            meanwhile()
+            pgbench.send_signal(signal.SIGALRM)  # as if its time were over
+        return result
 
     def longest_message_ms(self, meanwhile):
-        """Sends messages to inboxd's table until `meanwhile` returns."""
-        table = tables.INBOXD
-        self.next_number[table] += 10**9  # beyond the numbers that any earlier call has used
-        self.warm(table)
-        done = "select sum(balance) from accounts"
-        before = self.server.sql(done)
-        with self.send(table, LOADS["work"], self.next_number[table], "-T3600") as (bench, result):
-            wait_until(lambda: self.server.sql(done) != before, "the first message", seconds=60)
-            meanwhile()
-            bench.send_signal(signal.SIGALRM)  # as if its time were over
-        return result["longest_ms"]
+        self.warm(tables.INBOXD)
+        return self.send_during(meanwhile, tables.INBOXD, LOADS["work"])["longest_ms"]
 
     def spend_night(self, run):
         """Completes the day, and lets the service close it."""

@@ -6,7 +6,7 @@ number, so that all tables get the same messages and any message can be delivere
 from dataclasses import dataclass
 from pathlib import Path
 
-from server import wait
+from server import wait, wait_until
 
 RECIPES = Path(__file__).resolve().parent / "recipes"
 # pg_partman is plain SQL, so PostgreSQL 18 can load Debian's package for 15.
@@ -83,6 +83,28 @@ class SmallDeletes(Table):
         sql("set enable_seqscan = off",
             f"delete from inbox where processed_at < now() - interval '{retention} days'",
             "reset enable_seqscan")
+
+
+class BatchedDelete(Table):
+    """The nightly job deletes a day in 480 transactions, and autovacuum follows."""
+
+    def create(self, server, retention):
+        super().create(server, retention)
+        # With the default of 0.2, autovacuum would come only every second night.
+        share = 0.9 / (retention + 1)
+        server.sql("create index on inbox (processed_at)",
+                   f"alter table inbox set (autovacuum_vacuum_scale_factor = {share})", table=self)
+
+    def clean_at_night(self, server, retention):
+        vacuums = "select pg_stat_get_autovacuum_count('inbox'::regclass)"
+        with server.session(self) as sql:
+            before = sql(vacuums)
+            for minute in range(0, 24 * 60, 3):
+                start = f"current_date - {retention + 1} + interval '{minute} minutes'"
+                sql(f"""delete from inbox where processed_at >= {start}
+                            and processed_at < {start} + interval '3 minutes'""")
+            sql("select pg_stat_force_next_flush()")
+            wait_until(lambda: sql(vacuums) != before, "autovacuum", interval=0.5)
 
 
 class Partman(Table):
@@ -189,11 +211,13 @@ class Inboxd(Table):
 
 ORDINARY = NightlyDelete("ordinary", "nightly DELETE")
 SMALL_DELETES = SmallDeletes("small_deletes", "small deletes")
+BATCHED_DELETE = BatchedDelete("batched", "batched DELETE")
 PARTMAN = Partman("partman", "pg_partman")
 SEARCHING_TRIGGER = ByHand("searching_trigger", "searching trigger")
 KEY_TABLE = KeyTable("key_table", "key table")
 INBOXD = Inboxd("guarded", "inboxd")
 ORDINARY_V7 = NightlyDelete("ordinary_v7", "UUIDv7, nightly DELETE", ASCENDING)
+BATCHED_DELETE_V7 = BatchedDelete("batched_v7", "UUIDv7, batched DELETE", ASCENDING)
 INBOXD_V7 = Inboxd("inboxd_v7", "UUIDv7, inboxd", ASCENDING)
 ORDINARY_TEXT = NightlyDelete("ordinary_text", "text key, nightly DELETE", TEXT)
 INBOXD_TEXT = Inboxd("guarded_text", "text key, inboxd", TEXT)
