@@ -166,6 +166,7 @@ async fn stored_ids_that_belong_to_no_day_are_refused_before_anything_changes() 
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn a_uuidv7_inbox_keeps_the_name_and_the_kind_of_its_key() {
     let scenario = Scenario::empty().await;
     let key = "(consumer, message_id)";

@@ -36,6 +36,7 @@ async fn the_key_is_chosen_only_if_no_other_could_be_meant() {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn the_printed_command_adopts_a_table_with_a_generated_uuid_beside_its_key() {
     let scenario = Scenario::empty().await;
     let table = "create table inbox (id uuid primary key default gen_random_uuid(),

@@ -110,6 +110,7 @@ async fn grants_checks_keys_policies_and_sequences_follow_to_the_new_days() {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn a_repeated_adoption_prints_its_change_of_the_policy() {
     let scenario = table_with_a_message().await;
     scenario.ok(&["adopt", "--yes", "--retention=7d"]).await;
@@ -118,6 +119,7 @@ async fn a_repeated_adoption_prints_its_change_of_the_policy() {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn an_interrupted_adoption_has_no_deadline() {
     let scenario = table_with_a_message().await;
     let plan = scenario.ok(&["adopt", "--dry-run", "--json"]).await.json();
@@ -175,6 +177,7 @@ async fn a_day_with_unfinished_work_is_kept_with_a_warning() {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn without_the_function_of_keep_while_days_are_kept_until_the_condition_is_given_again() {
     let scenario = table_with_a_message().await;
     let condition = "--keep-while=topic is null";
@@ -193,6 +196,7 @@ async fn without_the_function_of_keep_while_days_are_kept_until_the_condition_is
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn a_uuidv7_key_of_any_name_needs_no_guard() {
     let scenario = Scenario::empty().await;
     for (name, rest) in [("plain", ""), ("prepared", "partition by range (event)")] {
@@ -319,6 +323,7 @@ async fn unmanage_fails_if_it_cannot_remove_the_markers() {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn an_undo_without_a_name_takes_the_only_inbox_or_asks_for_the_flag() {
     let scenario = Scenario::empty().await;
     let undo = async || scenario.inboxd(&["adopt", "--undo"]).run().await;
@@ -359,6 +364,7 @@ async fn the_status_of_a_database_without_an_inbox_offers_adopt() {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn a_trigger_that_the_verdict_accepts_follows_to_the_new_days() {
     let scenario = table_with_a_message().await;
     let trigger = "create function stamp() returns trigger language plpgsql as

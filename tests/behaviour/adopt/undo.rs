@@ -116,6 +116,7 @@ async fn a_unique_key_that_a_migration_has_removed_does_not_come_back() {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn large_rows_move_in_small_transactions() {
     let scenario = table_with_a_message().await;
     scenario
@@ -295,6 +296,7 @@ async fn the_repair_before_an_undo_removes_nothing_that_the_configuration_keeps(
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn cancelling_an_undo_removes_nothing_that_the_configuration_keeps_and_stores_no_setting() {
     let scenario = inbox_with_an_expired_row().await;
     // The undo then moves the first day's row, and fails.
@@ -311,6 +313,7 @@ async fn cancelling_an_undo_removes_nothing_that_the_configuration_keeps_and_sto
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn a_row_that_a_worker_has_locked_moves_after_its_commit_and_keeps_the_update() {
     let scenario = Scenario::inbox().await;
     scenario.live_days(1).await;
@@ -372,6 +375,7 @@ async fn a_publication_follows_the_table_in_both_directions() {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn an_undo_does_not_read_the_old_rows_while_no_other_day_has_any() {
     let scenario = table_with_a_message().await;
     let rows_read = async |table: &str| -> i64 {

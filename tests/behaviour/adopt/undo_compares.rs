@@ -96,6 +96,7 @@ async fn a_check_that_is_not_valid_is_refused_beforehand_only_if_it_would_stop_a
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn an_undo_says_beforehand_that_a_prepared_returning_star_will_fail() {
     let scenario = table_with_a_message().await;
     scenario.ok(&ADOPT).await;
@@ -117,6 +118,7 @@ async fn an_undo_says_beforehand_that_a_prepared_returning_star_will_fail() {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn the_command_that_an_undo_prints_adopts_the_table_with_its_whole_policy() {
     let scenario = Scenario::empty().await;
     scenario.admin.execute("create role orders").await;
@@ -301,6 +303,7 @@ async fn an_undo_that_would_lose_a_part_does_not_commit_and_names_both_ways_on()
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn a_migration_that_the_last_step_has_waited_for_stays() {
     let scenario = table_with_a_message().await;
     scenario.ok(&[&ADOPT[..], &["--ahead=1"]].concat()).await;

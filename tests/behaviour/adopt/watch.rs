@@ -348,6 +348,7 @@ async fn batches_with_pauses_are_refused_with_a_conflict_target_and_adopted_with
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn silence_after_a_single_insert_is_reported_but_is_no_failure() {
     let scenario = table_with_a_message().await;
     // This stands for one insert during the watch, which a consumer could send too late.

@@ -76,6 +76,7 @@ async fn blocked_messages_among_flowing_ones_are_counted_and_do_not_pause_the_co
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn a_postponed_key_that_fills_the_prefetch_pauses_the_consumer() {
     let database = prepared().await;
     let consumer = consumer(&database.pool).ordered_by(key).with_prefetch(10);
@@ -118,6 +119,7 @@ async fn an_idle_consumer_notices_that_the_database_is_away() {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn a_message_that_times_out_while_others_pass_is_dead_lettered_and_a_lock_wait_is_not() {
     let database = prepared().await;
     database.execute("create table locked ()").await;

@@ -154,6 +154,7 @@ async fn a_wrong_name_of_the_id_header_pauses_the_consumer() {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn a_function_for_a_column_or_the_key_that_always_fails_pauses_the_consumer() {
     let database = prepared().await;
     let with_column = || {

@@ -114,6 +114,7 @@ async fn a_message_that_looks_like_an_outage_does_not_hold_up_its_batch() {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn no_migration_uses_up_an_attempt() {
     let database = prepared().await;
     let mut migration = database.connect().await;

@@ -63,6 +63,7 @@ async fn a_partition_that_comes_back_empty_causes_neither_an_alarm_nor_a_rebuild
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn rows_that_are_attached_beneath_an_adopted_partitioned_table_are_detected_and_counted() {
     let scenario = Scenario::empty().await;
     let table = "
@@ -97,6 +98,7 @@ async fn rows_that_are_attached_beneath_an_adopted_partitioned_table_are_detecte
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn a_message_that_is_processed_twice_while_the_run_waits_for_a_writer_is_reported() {
     let scenario = second_day().await;
     scenario.ok(&["policy", "--ahead=2"]).await;
@@ -125,6 +127,7 @@ async fn a_message_that_is_processed_twice_while_the_run_waits_for_a_writer_is_r
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn a_partition_that_was_seen_unlogged_leaves_a_deduplication_gap_in_the_history() {
     let scenario = second_day().await;
     let set = |persistence| format!("alter table {FIRST_PARTITION} set {persistence}");

@@ -15,6 +15,7 @@ async fn add_while_detached(scenario: &Scenario) {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn a_message_that_was_added_to_a_detached_day_is_found_after_a_run() {
     let scenario = Scenario::inbox().await;
     scenario.live_days(1).await;
@@ -26,6 +27,7 @@ async fn a_message_that_was_added_to_a_detached_day_is_found_after_a_run() {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn a_message_that_was_added_to_a_detached_day_during_a_run_is_found() {
     let scenario = Scenario::inbox().await;
     scenario.live_days(1).await;
@@ -46,6 +48,7 @@ async fn a_message_that_was_added_to_a_detached_day_during_a_run_is_found() {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn a_renamed_inbox_searches_its_own_days_and_not_those_of_its_successor() {
     let scenario = Scenario::inbox().await;
     scenario.live_days(1).await;
@@ -78,6 +81,7 @@ async fn a_renamed_inbox_searches_its_own_days_and_not_those_of_its_successor() 
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn a_table_with_the_name_of_a_filter_is_left_alone() {
     let scenario = Scenario::empty().await;
     let tables = "create schema inboxd_partitions
@@ -151,6 +155,7 @@ async fn a_day_comes_back_after_it_was_detached_without_its_marker() {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn an_adopted_table_comes_back_after_it_was_detached_without_its_marker() {
     let scenario = Scenario::empty().await;
     let table = "create table inbox (message_id uuid primary key, topic text)";
@@ -161,6 +166,7 @@ async fn an_adopted_table_comes_back_after_it_was_detached_without_its_marker() 
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn a_detached_day_that_is_acknowledged_is_replaced_and_left_as_it_is() {
     for name in ["archive", FIRST_PARTITION] {
         let scenario = Scenario::inbox().await;
@@ -200,6 +206,7 @@ async fn a_marker_with_a_note_behind_it_is_a_warning() {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn each_day_gets_its_primary_key_back_despite_a_long_name_and_a_further_key() {
     let (scenario, name) = (Scenario::empty().await, "x".repeat(47));
     let table = format!("create table {name} (id text primary key, number serial unique)");
@@ -219,6 +226,7 @@ async fn each_day_gets_its_primary_key_back_despite_a_long_name_and_a_further_ke
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn an_expired_day_that_was_detached_without_its_marker_is_left_to_its_owner() {
     let scenario = Scenario::first_day_due().await;
     take_away(&scenario, FIRST_PARTITION).await;

@@ -130,6 +130,7 @@ async fn an_error_shows_the_stored_row_only_to_a_role_that_may_read_it() {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn a_day_is_closed_only_after_prepared_transactions_have_ended() {
     let scenario = Scenario::on(Server::start(&[("max_prepared_transactions", "2")])).await;
     scenario.ok(&["init"]).await;

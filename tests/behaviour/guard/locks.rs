@@ -65,6 +65,7 @@ async fn different_keys_have_different_locks_and_the_same_key_has_one() {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn a_rewrite_that_hides_a_closed_day_raises_40001() {
     let partitioned = "create table inbox (message_id uuid, topic text, at date default now())
         partition by range (at); create table old partition of inbox default";

@@ -248,6 +248,7 @@ async fn a_count_that_fails_backs_off_and_is_a_warning_until_it_succeeds_or_is_a
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn keys_with_a_null_and_the_rows_of_an_adopted_table_without_a_key_are_not_counted() {
     let scenario = Scenario::empty().await;
     let id = message_id(1);

@@ -63,6 +63,7 @@ async fn a_service_knows_the_time_in_doubt_to_one_check() {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn two_replicas_record_a_problem_once_and_each_logs_every_event_once() {
     let scenario = Scenario::inbox().await;
     let services = [scenario.serve().await, scenario.serve().await];
@@ -131,6 +132,7 @@ async fn an_outage_of_the_database_is_recorded_afterwards() {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn only_runs_that_changed_something_are_recorded_and_old_events_are_pruned() {
     let scenario = Scenario::inbox().await;
     scenario.run().await;

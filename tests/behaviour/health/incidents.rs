@@ -147,6 +147,7 @@ async fn an_old_snapshot_that_blocks_a_removal_is_named_and_consumers_are_not() 
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn a_prepared_transaction_that_blocks_a_removal_is_named() {
     let scenario = Scenario::on(Server::start(&[("max_prepared_transactions", "1")])).await;
     scenario

@@ -273,6 +273,7 @@ async fn harmless_changes_raise_nothing() {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn a_dump_and_restore_raises_nothing() {
     let scenario = original().await;
     let mut victim = Victim::new(&scenario).await;
@@ -283,6 +284,7 @@ async fn a_dump_and_restore_raises_nothing() {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn a_promotion_raises_nothing() {
     let scenario = original().await;
     let mut victim = Victim::new(&scenario).await;

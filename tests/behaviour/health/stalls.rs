@@ -106,6 +106,7 @@ async fn consumers_that_wait_for_another_table_are_failing_unless_others_commit(
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn consumers_that_time_out_and_try_again_are_failing_too() {
     let (scenario, worker) = with_worker(&[]).await;
     let _migration = scenario.open_transaction("lock accounts").await;

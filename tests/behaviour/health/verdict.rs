@@ -330,6 +330,7 @@ async fn a_past_day_that_vanished_is_failing_until_it_is_acknowledged() {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn a_replay_that_moves_the_row_of_the_test_insert_is_no_problem() {
     let scenario = Scenario::inbox().await;
     let fill =

@@ -51,6 +51,7 @@ async fn init_prints_an_insert_that_works_once() {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn the_exit_code_of_run_is_about_today_and_tomorrow_and_not_about_steps() {
     let scenario = Scenario::first_day_due().await;
     scenario

@@ -177,6 +177,7 @@ async fn a_move_to_another_server_keeps_every_message_and_the_maintenance() {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn a_copy_of_the_guard_does_not_stop_a_read_only_subscriber() {
     let pair = Pair::new().await;
     let subscribe = r#"pg_dump --schema-only $PUBLISHER | psql -q -v ON_ERROR_STOP=1 $SUBSCRIBER

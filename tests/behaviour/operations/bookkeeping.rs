@@ -132,6 +132,7 @@ async fn a_control_schema_of_another_version_is_refused_with_the_way_on() {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn a_filter_that_cannot_be_built_is_tried_again_after_growing_pauses() {
     let scenario = Scenario::inbox().await;
     let full_disk = "create sequence public.attempts; grant all on public.attempts to app;

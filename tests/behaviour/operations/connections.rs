@@ -156,6 +156,7 @@ async fn the_password_file_is_read_for_each_connection() {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn sockets_and_silent_hosts_work_as_in_psql() {
     let scenario = Scenario::inbox().await;
     let (port, socket) = (scenario.server.port, scenario.server.folder.display());

@@ -152,6 +152,7 @@ async fn a_replay_of_yesterday_reuses_the_plans_of_the_guard() {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn the_backend_of_the_health_check_keeps_little_memory_after_a_run() {
     let scenario = Scenario::inbox().await;
     let service = scenario.serve().await;

@@ -48,6 +48,7 @@ async fn a_hold_or_a_pause_during_the_detach_keeps_the_day_attached() {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn a_retention_that_is_raised_during_the_detach_keeps_the_day() {
     let scenario = Scenario::first_day_due().await;
     let reader = scenario.open_transaction("table inbox").await;

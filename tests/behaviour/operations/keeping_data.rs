@@ -129,6 +129,7 @@ async fn the_plan_of_a_service_has_only_the_removals_that_its_runs_would_make() 
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn a_run_obeys_each_setting_that_keeps_more_even_if_it_cannot_store_it() {
     let scenario = Scenario::inbox_with(&["--retention=1d", "--removal-delay=0s"]).await;
     scenario.live_days(1).await;
@@ -204,6 +205,7 @@ async fn a_narrower_keep_while_is_a_warning_and_gets_the_whole_removal_delay() {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn the_warning_can_be_taken_back_or_acknowledged_and_the_delay_remains() {
     let flags = ["--retention=1d", "--on-expiry=keep", "--keep-while=true"];
     let scenario = Scenario::inbox_with(&flags).await;

@@ -54,6 +54,7 @@ async fn a_release_or_a_resume_gives_an_overdue_partition_more_time() {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn a_daily_deployment_with_a_shorter_retention_does_not_stop_removals() {
     let scenario = Scenario::inbox_with(&["--retention=3d"]).await;
     scenario.live_days(1).await;

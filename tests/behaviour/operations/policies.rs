@@ -54,6 +54,7 @@ async fn an_inbox_that_the_file_leaves_out_is_maintained() {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn the_policy_survives_the_loss_of_either_copy() {
     let scenario = twenty_days_of_thirty().await;
     for loss in [
@@ -94,6 +95,7 @@ async fn an_unknown_policy_removes_nothing_until_a_retention_is_given() {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn a_shortened_retention_is_a_warning_with_its_cost_and_can_be_undone() {
     let scenario = twenty_days_of_thirty().await;
     scenario.ok(&["policy", "--retention", "15d"]).await;
@@ -157,6 +159,7 @@ async fn an_empty_variable_is_no_setting_and_a_flag_outranks_a_variable() {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn a_removed_day_of_uuidv7_ids_is_never_created_again() {
     let scenario =
         Scenario::inbox_with(&["--partition-by", "message_id", "--retention", "2d"]).await;

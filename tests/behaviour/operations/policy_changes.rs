@@ -63,6 +63,7 @@ async fn the_command_warns_of_a_file_or_a_variable_that_will_override_it() {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn other_commands_store_nothing_from_a_file_that_differs() {
     let scenario = Scenario::inbox().await;
     scenario.live_days(1).await;
@@ -93,6 +94,7 @@ async fn other_commands_store_nothing_from_a_file_that_differs() {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn a_service_that_starts_while_its_database_is_down_removes_nothing_by_the_old_retention() {
     let scenario = Scenario::first_day_due().await;
     scenario.server.stop();

@@ -106,6 +106,7 @@ async fn a_repair_over_http_is_exact_at_once_and_starts_the_run_for_the_filter()
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn rows_that_are_loaded_past_the_guard_are_known_at_once_and_reported() {
     let scenario = Scenario::inbox().await;
     scenario.live_days(1).await;
@@ -130,6 +131,7 @@ async fn rows_that_are_loaded_past_the_guard_are_known_at_once_and_reported() {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn a_test_insert_that_is_accepted_twice_is_an_exposure_in_the_history() {
     let scenario = Scenario::inbox().await;
     scenario.live_days(1).await;

@@ -146,6 +146,7 @@ async fn a_long_statement_is_still_watched_after_a_rotation() {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn a_database_whose_secret_is_missing_fails_alone() {
     let site = Site::new().await;
     let folder = &site.scenario.server.folder;

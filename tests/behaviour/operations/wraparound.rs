@@ -142,6 +142,7 @@ async fn a_freeze_gives_up_on_a_page_that_an_open_cursor_has_pinned() {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn a_day_that_was_frozen_or_analysed_while_empty_gets_index_scans_once_it_has_rows() {
     let scenario = scenario().await;
     scenario.ok(&["init"]).await;

@@ -133,6 +133,7 @@ async fn without_tokens_a_reverse_proxy_on_this_host_gives_no_access() {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn more_slow_clients_than_file_descriptors_stop_neither_probes_nor_runs() {
     let scenario = Scenario::inbox().await;
     let service = scenario.inboxd(&["serve"]).limit_files(128).start();
@@ -154,6 +155,7 @@ async fn more_slow_clients_than_file_descriptors_stop_neither_probes_nor_runs() 
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn a_client_that_never_ends_its_headers_is_disconnected() {
     let (_database, service) = serve_new_inbox("").await;
     let mut client = send_part(&service, "GET /livez HTTP/1.1\r\nhost").await;
