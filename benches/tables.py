@@ -227,6 +227,6 @@ RIVALS = ORDINARY, PARTMAN, SEARCHING_TRIGGER, KEY_TABLE, INBOXD
 COMPARED = *RIVALS, SMALL_DELETES, ORDINARY_V7, INBOXD_V7
 
 NEWEST_FILTER = """
-    select max(oid)::regclass from pg_class
+    select max(oid) from pg_class
     where relname like '%filter%' and relkind = 'r'
         and relnamespace = current_schema::regnamespace"""
