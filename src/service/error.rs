@@ -30,6 +30,8 @@ pub(crate) enum ErrorKind {
     Busy,
     /// The schema `inboxd`, or one of its tables, does not exist.
     NotInitialized,
+    /// A health check has found neither the schema `inboxd` nor an inbox.
+    NewDatabase,
     /// An operator wants to delete a message from the inbox while a transaction is processing it.
     InProgress,
     /// The inbox, day, run or message that an operator named does not exist.

@@ -31,7 +31,7 @@ use crate::service::{
     postgres::{
         Part, Session, Store, advisory_locks,
         catalog::{self, ServerState},
-        ddl::{comments, keep_while, schemas},
+        ddl::{comments, keep_while, lock_limits::SHORT_LOCK_TIMEOUT, schemas},
         store::{self, inboxes},
     },
     run::{Context, command::Command},
@@ -63,6 +63,8 @@ pub(crate) struct AdoptionPlan {
     pub(crate) report: Report,
     pub(crate) key: Vec<Identifier>,
     pub(crate) bytes: i64,
+    /// What consumers must change in their insert. `None` if the table keeps its unique key.
+    pub(crate) consumer_change: Option<String>,
     /// The effects that every adoption prints first. Only the dry run prints the report's notes.
     pub(crate) consequences: Vec<String>,
     /// The explanation of the watch. `None` if the table is not replaced, and so needs no watch.
@@ -401,6 +403,7 @@ impl Adoption {
             report,
             key: inbox.key.names(),
             bytes: source.bytes,
+            consumer_change: warnings::consumer_change(&inbox),
             consequences: warnings::consequences(&inbox),
             watch: None,
             worth,
@@ -443,9 +446,10 @@ impl Adoption {
         report.add(warnings::check_lock_table(inbox, source, server));
 
         let undo = self.undo_command();
+        let lock_timeout = self.context.lock_timeout.unwrap_or(SHORT_LOCK_TIMEOUT);
         report
             .notes
-            .extend(warnings::notes(inbox, source, server, &undo));
+            .extend(warnings::notes(inbox, source, server, &undo, lock_timeout));
         report.notes.extend(standby::note(server));
     }
 

@@ -2,6 +2,8 @@
 //! holds for most tables is a note, which only the dry run shows.
 //! docs/differences.md has all differences from an ordinary table.
 
+use std::time::Duration;
+
 use super::{choose_key::is_generated_id, facts::Source, report::Finding};
 use crate::service::{
     format,
@@ -173,6 +175,19 @@ fn check_publications(inbox: &Inbox, source: &Source) -> Vec<Finding> {
     found
 }
 
+/// The change that nearly every application needs: an inbox has no key that a conflict target could
+/// name. A UUIDv7 inbox keeps its key.
+pub(super) fn consumer_change(inbox: &Inbox) -> Option<String> {
+    (inbox.partition_by == PartitionBy::InboxDay).then(|| {
+        format!(
+            "Before you adopt the table, make sure that your consumers insert with \
+             `on conflict do nothing`. On an inbox, `on conflict {}` fails, and so do \
+             `on conflict on constraint` and `do update`.",
+            inbox.key
+        )
+    })
+}
+
 /// What the operator must know even without a dry run: what expires, and what consumers notice.
 pub(super) fn consequences(inbox: &Inbox) -> Vec<String> {
     let mut consequences = vec![expiry_note(inbox, "The original table")];
@@ -197,6 +212,7 @@ pub(super) fn notes(
     source: &Source,
     server: &ServerState,
     undo: &Command,
+    lock_timeout: Duration,
 ) -> Vec<String> {
     let mut notes = Vec::new();
     if source.updated_rows > 0 && inbox.policy().keep_while.is_none() {
@@ -222,9 +238,11 @@ pub(super) fn notes(
 
     if !inbox.parent.related_tables.is_empty() {
         notes.push(format!(
-            "Creating or removing a partition locks {} for up to 100 ms, because PostgreSQL locks \
-             the tables on both sides of a foreign key.",
-            format::list(&inbox.parent.related_tables)
+            "Creating or removing a partition locks {}, because PostgreSQL locks the tables on \
+             both sides of a foreign key. Other sessions can be blocked while inboxd waits for \
+             the locks, for up to {} ms per attempt (schedule.lock_timeout).",
+            format::list(&inbox.parent.related_tables),
+            lock_timeout.as_millis()
         ));
     }
     notes.push(format!(

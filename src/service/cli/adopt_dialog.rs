@@ -10,6 +10,7 @@ use super::{
     arguments::Adopt,
     exit_code,
     print::{Output, print_note},
+    texts,
 };
 use crate::service::{
     adopt::{Adoption, AdoptionPlan, Readiness, Report, Undo, Undone, step_progress},
@@ -48,7 +49,7 @@ pub(super) async fn dry_run(context: &Context, options: &Adopt) -> Result<Output
 pub(super) async fn ask_and_adopt(context: &Context, options: &Adopt) -> Result<Adoption> {
     let adoption = prepare_adoption(context, options).await?;
     let plan = plan_adoption(&adoption).await?;
-    let text = summarize(&adoption, &plan);
+    let text = consumer_change_text(&plan) + &summarize(&adoption, &plan);
     ensure!(plan.report.is_ready(), "{}", text.trim_end());
 
     print_note(text);
@@ -76,9 +77,7 @@ async fn plan_adoption(adoption: &Adoption) -> Result<AdoptionPlan> {
 
 /// The last lines of a successful adoption.
 pub(super) fn next_steps(adoption: &Adoption, snapshot: &Snapshot) -> String {
-    let mut text = String::from(
-        "Run `inboxd serve` to keep creating new partitions and removing expired ones.",
-    );
+    let mut text = String::new();
     // A UUIDv7 inbox keeps its real key, so it has no undo.
     let has_undo = snapshot
         .inboxes
@@ -86,11 +85,11 @@ pub(super) fn next_steps(adoption: &Adoption, snapshot: &Snapshot) -> String {
         .any(|inbox| inbox.partition_by == PartitionBy::InboxDay);
     if has_undo {
         text += &format!(
-            "\nTo convert the inbox back to an ordinary table, run {}.",
+            "To convert the inbox back to an ordinary table, run {}.\n",
             adoption.undo_command()
         );
     }
-    text
+    text + &texts::next_steps(&snapshot.inboxes, &adoption.context)
 }
 
 /// Undoes the adoption. It asks for confirmation only on a terminal, so scripts need no `--yes`.
@@ -244,9 +243,18 @@ fn readiness_text(adoption: &Adoption, plan: &AdoptionPlan) -> String {
     text
 }
 
-/// The text of the dry run: the recommendation, the summary, the notes and the steps.
+/// The opening paragraph of an adoption and of its dry run. Empty if consumers need no change.
+fn consumer_change_text(plan: &AdoptionPlan) -> String {
+    match &plan.consumer_change {
+        Some(change) => format!("{change}\n\n"),
+        None => String::new(),
+    }
+}
+
+/// The text of the dry run: the change for consumers, the recommendation, the summary, the notes
+/// and the steps.
 fn explain_adoption(adoption: &Adoption, plan: &AdoptionPlan, options: &Adopt) -> String {
-    let mut text = String::new();
+    let mut text = consumer_change_text(plan);
     if let Some(worth) = &plan.worth {
         text += &format!("Recommendation: {}\n\n", worth.recommendation);
     }

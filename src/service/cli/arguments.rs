@@ -11,6 +11,9 @@ use crate::service::{
     plan::MAX_FORECAST_DAYS,
 };
 
+/// Without a heading of their own, these options would be scattered among those of each command.
+const GLOBAL_OPTIONS: &str = "Global options";
+
 /// Manages the daily partitions of PostgreSQL inbox tables, so that every message is processed
 /// once.
 #[derive(Parser)]
@@ -28,19 +31,23 @@ pub(super) struct Arguments {
     /// The configuration file (TOML). Without a file, each inbox uses the policy that is stored in
     /// the database.
     #[arg(long, short, global = true, env = "INBOXD_CONFIG", value_name = "FILE")]
+    #[arg(help_heading = GLOBAL_OPTIONS)]
     pub(super) config: Option<PathBuf>,
 
     /// The configured database to work on, if there are several. By default, the commands serve,
     /// init, run, plan and status work on all of them.
     #[arg(long, global = true, value_name = "NAME")]
+    #[arg(help_heading = GLOBAL_OPTIONS)]
     pub(super) database: Option<String>,
 
     /// Print results, errors and log lines as JSON instead of text.
     #[arg(long, global = true)]
+    #[arg(help_heading = GLOBAL_OPTIONS)]
     pub(super) json: bool,
 
     /// Your reason for running this command, which is recorded in the history.
     #[arg(long, global = true, value_name = "TEXT")]
+    #[arg(help_heading = GLOBAL_OPTIONS)]
     pub(super) reason: Option<String>,
 
     #[command(subcommand)]
@@ -157,6 +164,10 @@ pub(super) enum Command {
   inboxd acknowledge --doubled --reason \"refunded the double payments\"
   inboxd acknowledge --policy --reason \"7 days are enough\"
   inboxd acknowledge --publication search --reason \"it reads only the table products\"")]
+    #[command(override_usage = "inboxd acknowledge [OPTIONS] [YYYY-MM-DD]...
+       inboxd acknowledge [OPTIONS] --doubled
+       inboxd acknowledge [OPTIONS] --policy
+       inboxd acknowledge [OPTIONS] --publication <NAME>")]
     Acknowledge(Acknowledge),
     /// Reinstall the guard trigger and rebuild the duplicate filter.
     ///

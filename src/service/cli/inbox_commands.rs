@@ -10,7 +10,7 @@ use super::{
     adopt_dialog,
     arguments::{Acknowledge, Adopt, Arguments, Command, Policy},
     exit_code,
-    print::{Output, print_note},
+    print::{Output, print_note, terminal_width},
     texts,
 };
 use crate::service::{
@@ -62,11 +62,16 @@ async fn show_setup(context: &Context) -> Result<Output> {
 
 async fn init_and_run(context: &Context) -> Result<Output> {
     let created = init::init(context).await?;
-    let mut output = run_and_check(context).await?;
+    let FinishedRun { record, session } = run::run(context).await?;
+    let snapshot = check_and_record(context, session).await;
+
+    let mut text = texts::run(&record, &snapshot);
     if let Some(inbox) = created.first() {
-        output.text += &texts::first_insert(inbox);
+        text += &texts::first_insert(inbox);
     }
-    Ok(output)
+    text += &texts::next_steps(&snapshot.inboxes, context);
+    let exit_code = exit_code::of_run(&record, &snapshot);
+    run_output(&record, &snapshot, text, exit_code)
 }
 
 async fn show_or_change_policy(context: &Context, options: &Policy) -> Result<Output> {
@@ -135,7 +140,7 @@ async fn show_plan(context: &Context, days: u16) -> Result<Output> {
 
 async fn show_status(context: &Context) -> Result<Output> {
     let snapshot = check::check_once(context).await;
-    let mut output = Output::new(&snapshot, texts::status(&snapshot))?;
+    let mut output = Output::new(&snapshot, texts::status(&snapshot, terminal_width()))?;
     output.exit_code = exit_code::of_status(snapshot.status);
     Ok(output)
 }
@@ -143,7 +148,7 @@ async fn show_status(context: &Context) -> Result<Output> {
 async fn show_history(context: &Context, limit: u32) -> Result<Output> {
     let before_id = None;
     let events = history::events(context, before_id, limit).await?;
-    Output::new(&events, texts::history(&events))
+    Output::new(&events, texts::history(&events, terminal_width()))
 }
 
 async fn hold_day(context: &Context, day: Day) -> Result<Output> {

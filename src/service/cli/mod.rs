@@ -14,6 +14,7 @@ mod program;
 mod sample_messages;
 mod signals;
 mod texts;
+mod usage_tips;
 mod wrap;
 
 pub use self::program::main;

@@ -103,6 +103,11 @@ pub(super) fn print_text(text: &str) -> Result<()> {
     print_verbatim(&wrapped_for(&std::io::stdout(), text))
 }
 
+/// The number of columns of standard output. `None` if it is redirected.
+pub(super) fn terminal_width() -> Option<usize> {
+    std::io::stdout().is_terminal().then(textwrap::termwidth)
+}
+
 /// Redirected output is not wrapped, so that `grep` and log collectors get whole lines.
 fn wrapped_for(stream: &impl IsTerminal, text: &str) -> String {
     if stream.is_terminal() {

@@ -9,7 +9,7 @@ use super::{
     arguments::{Arguments, Command},
     dispatch, exit_code,
     print::{print_json_error, print_note},
-    signals,
+    signals, usage_tips,
 };
 use crate::service::{config::redact, postgres::wait_for_connections_to_end};
 
@@ -78,7 +78,15 @@ fn configure_variable(argument: clap::Arg) -> clap::Arg {
 /// Prints the help or a usage error, and returns the exit code. For `inboxd status`, a usage error
 /// has its own code, because monitoring would read 2 as a failing inbox.
 fn show_usage(mut error: clap::Error) -> ExitCode {
+    let words: Vec<String> = std::env::args_os()
+        .map(|word| word.to_string_lossy().into_owned())
+        .collect();
+    let tip = usage_tips::find(&error, &words);
     redact_input(&mut error);
+    if let Some(tip) = tip {
+        usage_tips::show_in(&mut error, tip);
+    }
+
     let is_error = error.use_stderr();
     if is_error && has_argument("--json") {
         print_json_error(error.to_string().trim_start_matches("error: ").trim_end());

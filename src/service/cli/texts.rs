@@ -20,6 +20,7 @@ use crate::service::{
         messages::Message,
         store::runs::StepOutcome,
     },
+    run::{Context, command::Command},
 };
 
 const KEPT: &str = "has expired, but is kept because a row matches the keep_while condition";
@@ -40,7 +41,30 @@ pub(super) fn first_insert(inbox: &Inbox) -> String {
     if inbox.partition_by == PartitionBy::InboxDay {
         text += &format!("{NO_CONFLICT_TARGET}\n");
     }
-    text + "Run `inboxd serve` to keep creating new partitions and removing expired ones."
+    text
+}
+
+/// The last lines of `inboxd init` and `inboxd adopt`. Empty if there is no inbox to maintain.
+pub(super) fn next_steps(inboxes: &[InboxView], context: &Context) -> String {
+    if inboxes.is_empty() {
+        return String::new();
+    }
+
+    let inboxd = Command::for_database(&context.database);
+    let lacks_roles = |inbox: &&InboxView| {
+        let policy = inbox.policy.as_ref();
+        policy.is_some_and(|policy| policy.consumer_roles.is_empty())
+    };
+    let mut text = String::new();
+    if let Some(inbox) = inboxes.iter().find(lacks_roles) {
+        let policy = inboxd.with("policy").with_inbox(&inbox.name);
+        text += &format!(
+            "If your consumers have their own role, name it with {}. Otherwise, inboxd cannot \
+             report that the role has lost its privileges.\n",
+            policy.with("--consumer-roles ROLE")
+        );
+    }
+    text + "Next, keep `inboxd serve` running to create and remove partitions."
 }
 
 /// The instructions that `inboxd serve --embedded` prints at startup.
@@ -60,23 +84,63 @@ pub(super) fn first_look(postgres: &Embedded, inbox: &QualifiedName, listen: Soc
 
 /// The SQL script that `inboxd init --dry-run` prints.
 pub(super) fn setups_sql(setups: &[Setup]) -> String {
-    let mut text = comment_sql(
-        "After this script, `inboxd run` creates the schema inboxd and the future partitions.",
-    );
+    let mut summary = String::from("This is a dry run, which has changed nothing.\n\n");
+    summary.extend(setups.iter().map(setup_summary));
+    summary +=
+        "After this script, `inboxd run` creates the schema inboxd and the future partitions.";
+
+    let mut text = comment_sql(&summary);
     for setup in setups {
         text += &comment_sql(&format!("\n{}", setup.inbox.name()));
-        if let Some(change) = &setup.policy_change {
-            text += &comment_sql(&format!(
-                "`inboxd run` then changes the policy of this inbox: {change}."
-            ));
-        }
-        for (name, risk) in inspect::risky_publications(&setup.inbox) {
-            text += &comment_sql(&format!(
-                "WARNING: a subscriber cannot replicate this inbox through the publication \
-                 {name}. {risk}."
-            ));
-        }
         text.extend(setup.scripts.iter().map(ToString::to_string));
+    }
+    text
+}
+
+/// Says in a paragraph what the script does for one inbox.
+fn setup_summary(setup: &Setup) -> String {
+    let inbox = &setup.inbox;
+    let name = inbox.name();
+    let mut text = if setup.is_new {
+        new_inbox_summary(inbox)
+    } else if setup.scripts.is_empty() {
+        format!("{name} is already an inbox, and needs no SQL.\n")
+    } else {
+        format!("{name} is already an inbox. The script renews its privileges or other objects.\n")
+    };
+    if let Some(change) = &setup.policy_change {
+        text += &format!("`inboxd run` then changes the policy of this inbox: {change}.\n");
+    }
+    for (name, risk) in inspect::risky_publications(inbox) {
+        text += &format!(
+            "WARNING: a subscriber cannot replicate this inbox through the publication {name}. \
+             {risk}.\n"
+        );
+    }
+    text + "\n"
+}
+
+fn new_inbox_summary(inbox: &Inbox) -> String {
+    let policy = inbox.policy();
+    let mut text = format!(
+        "The script creates the inbox {}:\n\
+         - a table with the message key {}, partitioned by {}\n\
+         - today's partition and inboxd's functions, in the schema {}\n",
+        inbox.name(),
+        inbox.key,
+        inbox.partition_by,
+        policy.partition_schema,
+    );
+    if inbox.partition_by == PartitionBy::InboxDay {
+        text += "- the guard trigger, which detects duplicates across partitions\n";
+    }
+    if let Some(retention) = policy.retention {
+        let retention = format::duration(retention);
+        text += &format!("- the policy, with a retention period of {retention}\n");
+    }
+    if !policy.consumer_roles.is_empty() {
+        let roles = list(&policy.consumer_roles);
+        text += &format!("- the privileges of the consumer roles: {roles}\n");
     }
     text
 }
@@ -146,8 +210,27 @@ fn step_line(record: &StepRecord) -> String {
 }
 
 /// Formats the result of `inboxd status`: the problems, and a table with a row for each inbox.
-pub(super) fn status(snapshot: &Snapshot) -> String {
-    health_report(snapshot, &status_table(&snapshot.inboxes))
+/// If the table is wider than the terminal, a list takes its place.
+pub(super) fn status(snapshot: &Snapshot, terminal_width: Option<usize>) -> String {
+    let mut text = status_table(&snapshot.inboxes);
+    let table_width = text.lines().map(textwrap::core::display_width).max();
+    if terminal_width.is_some() && table_width > terminal_width {
+        text = snapshot.inboxes.iter().map(status_list_item).collect();
+    }
+    for inbox in &snapshot.inboxes {
+        if let Some(progress) = inbox.filter_progress {
+            text += &format!("{}: {progress}.\n", inbox.name);
+        }
+    }
+    health_report(snapshot, &text)
+}
+
+fn status_list_item(inbox: &InboxView) -> String {
+    let [name, status, key, retention, size, ahead, holds] = status_cells(inbox);
+    format!(
+        "{name}: {status}\n  key: ({key}), retention: {retention}, size: {size}\n  \
+         ahead: {ahead}, holds: {holds}\n"
+    )
 }
 
 /// Formats a table with aligned columns. Without inboxes, it has no header either.
@@ -159,11 +242,6 @@ fn status_table(inboxes: &[InboxView]) -> String {
     }
     for inbox in inboxes {
         let _ = writeln!(table, "{}", status_cells(inbox).join("\t"));
-    }
-    for inbox in inboxes {
-        if let Some(progress) = inbox.filter_progress {
-            let _ = writeln!(table, "{}: {progress}.", inbox.name);
-        }
     }
     let aligned = table.into_inner().unwrap_or_default();
     String::from_utf8_lossy(&aligned).into_owned()
@@ -243,11 +321,17 @@ fn policy_section(shown: &InboxPolicy) -> String {
 }
 
 /// Formats the events, which arrive newest first, with the oldest at the top.
-pub(super) fn history(events: &[Event]) -> String {
+pub(super) fn history(events: &[Event], terminal_width: Option<usize>) -> String {
     if events.is_empty() {
         return "No events.".into();
     }
-    let text: String = events.iter().rev().map(event_lines).collect();
+    // On a terminal, a description has lines of its own. For `grep`, it stays beside its time.
+    let gap = match terminal_width {
+        Some(_) => "\n    ",
+        None => "  ",
+    };
+    let lines = events.iter().rev().map(|event| event_lines(event, gap));
+    let text: String = lines.collect();
     // Keys and reasons are untrusted, so remove terminal escape codes and other controls.
     text.replace(
         |character: char| character.is_control() && character != '\n',
@@ -255,9 +339,12 @@ pub(super) fn history(events: &[Event]) -> String {
     )
 }
 
-fn event_lines(event: &Event) -> String {
+fn event_lines(event: &Event, gap: &str) -> String {
     let at = format::timestamp(event.at);
-    let mut text = format!("{at}  {:LEVEL_WIDTH$}  {}", event.level, event.description);
+    let mut text = format!(
+        "{at}  {:LEVEL_WIDTH$}{gap}{}",
+        event.level, event.description
+    );
     if let Some(by) = event.attribution() {
         text += &format!(" ({by})");
     }
@@ -299,6 +386,10 @@ fn health_report(snapshot: &Snapshot, inboxes_text: &str) -> String {
 }
 
 fn problem_paragraph(problem: &Problem) -> String {
+    // Nothing has broken in a new database, although monitoring must not take it for healthy.
+    if problem.is_new_database() {
+        return format!("{}.\n{}\n", problem.title, problem.explanation());
+    }
     let severity = problem.severity.to_string().to_uppercase();
     let details = indented(&problem.explanation(), "  ");
     format!("{severity} {}\n{details}\n", problem.title)

@@ -45,22 +45,32 @@ pub(crate) async fn init(context: &Context) -> Result<Vec<Inbox>> {
     }
     let setups = plan(&mut session, context).await?;
     let tables: Vec<&Parent> = setups.iter().map(|setup| &setup.inbox.parent).collect();
-    Store::install(&mut session, &tables).await?;
+
+    // `serve --init` skips a database that has the schema `inboxd`. So if all inboxes are new, the
+    // schema is created only after the first of them, and a failed attempt is repeated.
+    let mut awaits_first_inbox = !setups.is_empty() && setups.iter().all(|setup| setup.is_new);
+    if !awaits_first_inbox {
+        Store::install(&mut session, &tables).await?;
+    }
 
     let mut created = Vec::new();
     for setup in &setups {
         if context.stop.is_cancelled() {
             break;
         }
-        apply_setup(&mut session, context, setup).await?;
+        apply_setup(&mut session, setup).await?;
+        if std::mem::take(&mut awaits_first_inbox) {
+            Store::install(&mut session, &tables).await?;
+        }
         if setup.is_new {
+            record_creation(&mut session, context, &setup.inbox).await?;
             created.push(setup.inbox.clone());
         }
     }
     Ok(created)
 }
 
-async fn apply_setup(session: &mut Session, context: &Context, setup: &Setup) -> Result<()> {
+async fn apply_setup(session: &mut Session, setup: &Setup) -> Result<()> {
     let inbox = &setup.inbox;
     let name = inbox.name();
     for script in &setup.scripts {
@@ -68,11 +78,13 @@ async fn apply_setup(session: &mut Session, context: &Context, setup: &Setup) ->
             .await
             .map_err(|error| error.context(format!("could not set up {name}")))?;
     }
-    if setup.is_new {
-        let event = context.event_sql(Some(name), format!("init {name}"));
-        store::write(session, vec![inboxes::save_sql(&inbox.stored), event]).await?;
-    }
     Ok(())
+}
+
+async fn record_creation(session: &mut Session, context: &Context, inbox: &Inbox) -> Result<()> {
+    let name = inbox.name();
+    let event = context.event_sql(Some(name), format!("init {name}"));
+    store::write(session, vec![inboxes::save_sql(&inbox.stored), event]).await
 }
 
 /// Plans the setup of existing and configured inboxes, or of `public.inbox` if there are none. It
@@ -315,6 +327,8 @@ async fn plan_creation(
     settings: &Settings,
     today: Day,
 ) -> Result<Setup> {
+    catalog::require_roles(session, &inbox.policy().consumer_roles).await?;
+
     let mut scripts = Vec::new();
     scripts.extend(schemas::create_for_inbox_sql(session, &inbox).await?);
     scripts.push(default_table::create_sql(&inbox, settings, today));

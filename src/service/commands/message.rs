@@ -2,6 +2,8 @@
 //!
 //! The operator identifies the message by one value for each key column, in the key's order.
 
+use uuid::Uuid;
+
 use crate::service::{
     error::{Error, ErrorKind, Result},
     format,
@@ -67,27 +69,40 @@ async fn search_inboxes(
         match search_inbox(session, &inbox, key).await? {
             Search::Found(message) => found.push((inbox, message)),
             Search::NotFound => {}
-            Search::KeyMismatch => {
-                mismatches.push(format!(
-                    "the message key of {} is {}",
-                    inbox.name(),
-                    inbox.key
-                ));
-            }
+            Search::KeyMismatch => mismatches.push(explain_mismatch(&inbox, key)),
         }
     }
 
     let fits_no_key = inbox_count > 0 && mismatches.len() == inbox_count;
     if fits_no_key {
-        return Err(Error::invalid(format!(
-            "{}: give one value of the correct type for each key column",
-            format::list(&mismatches)
-        )));
+        return Err(Error::invalid(format::list(&mismatches)));
     }
     if found.is_empty() {
         return Err(unknown_message_error());
     }
     Ok(found)
+}
+
+/// Says why the values cannot be a key of this inbox. It quotes none, as one may be a misplaced
+/// secret.
+fn explain_mismatch(inbox: &Inbox, values: &[String]) -> String {
+    let columns = &inbox.key.columns;
+    let mut pairs = columns.iter().zip(values);
+    let no_uuid = pairs.find(|(column, value)| column.is_uuid() && Uuid::parse_str(value).is_err());
+
+    let reason = if columns.len() != values.len() {
+        format!("it needs {}", format::count(columns.len(), "value"))
+    } else if let Some((column, _)) = no_uuid {
+        format!("the value for {} is not a UUID", column.name)
+    } else {
+        let types: Vec<_> = columns.iter().map(|column| &column.declared_type).collect();
+        format!("a value does not fit its type {}", format::tuple(&types))
+    };
+    format!(
+        "the message key of {} is {}, and {reason}",
+        inbox.name(),
+        inbox.key
+    )
 }
 
 enum Search {

@@ -16,7 +16,7 @@ use super::{
 };
 use crate::clock;
 use crate::service::{
-    error::{Error, Result},
+    error::{Error, ErrorKind, Result},
     inbox::{Parent, QualifiedName, Scope},
     postgres::{
         OpenProblem, RunRecord, Session, Store,
@@ -100,7 +100,10 @@ impl Checker {
     /// Runs one health check. A failed test insert becomes a problem in the snapshot. An error
     /// means that the database could not be read.
     pub(crate) async fn check(&mut self, context: &Context) -> Result<Checked> {
-        let mut store = Store::open(&mut self.session).await?;
+        let mut store = match Store::open(&mut self.session).await {
+            Ok(store) => store,
+            Err(error) => return Err(self.recognise_new_database(error).await),
+        };
         let events = store.latest_events(Snapshot::EVENTS.into()).await?;
         let last_run = store.last_finished_run().await?;
         let open_problems = store.open_problems().await?;
@@ -136,6 +139,17 @@ impl Checker {
             observation,
             open_problems,
         })
+    }
+
+    /// Tells a database that was never set up from one whose inboxes have lost the schema `inboxd`.
+    async fn recognise_new_database(&mut self, mut error: Error) -> Error {
+        if error.kind == ErrorKind::NotInitialized
+            && let Ok(found) = catalog::tables(&mut self.session, &[]).await
+            && !found.tables.iter().any(Parent::is_managed)
+        {
+            error.kind = ErrorKind::NewDatabase;
+        }
+        error
     }
 
     /// Reads the inboxes and their statistics. The metadata comes from the cache if it is current.

@@ -51,6 +51,7 @@ fn needed_free(allowed: u64, open: &[OpenProblem]) -> u64 {
 /// because the webhook posts when a title changes, and `/healthz` shows nothing else.
 pub(super) fn unreadable_database_problem(error: &Error) -> Problem {
     let title = match error.kind {
+        ErrorKind::NewDatabase => return Problem::new_database(),
         ErrorKind::Unreachable => "The database cannot be reached",
         ErrorKind::NoUrl => "The URL of the database cannot be read",
         ErrorKind::LoginRefused => "The server refuses the login",

@@ -252,8 +252,8 @@ impl InboxView {
     }
 }
 
-/// Returns the size of the attached partitions and the filters. `None` if one size is unknown. A
-/// filter that has no statistics at all is left out.
+/// Returns the size of the partitions and the filters. `None` if one size is unknown. A filter or a
+/// detached partition that has no statistics at all is left out.
 fn total_bytes(
     inbox: &Inbox,
     attached: &[PartitionView],
@@ -263,8 +263,9 @@ fn total_bytes(
     for partition in attached {
         total += partition.bytes?;
     }
-    for filter in inbox.parent.filters() {
-        if let Some(measured) = statistics.get(&filter.oid) {
+    let filters = inbox.parent.filters().map(|filter| filter.oid);
+    for table in filters.chain(inbox.detached().map(|partition| partition.oid)) {
+        if let Some(measured) = statistics.get(&table) {
             total += measured.bytes?;
         }
     }

@@ -12,6 +12,8 @@ use crate::service::{
     postgres::{Level, OpenProblem},
 };
 
+const NEW_DATABASE: &str = "This database has no inbox yet";
+
 /// The health of an inbox or of the whole database, or the severity of a problem.
 #[derive(
     Debug,
@@ -161,6 +163,18 @@ impl Problem {
 
     pub(crate) fn failing(kind: ProblemKind, summary: impl ToString) -> Self {
         Self::new(kind, Status::Failing, summary)
+    }
+
+    /// The problem of a database in which neither `init` nor `adopt` has run.
+    pub(super) fn new_database() -> Self {
+        Self::failing(ProblemKind::Database, NEW_DATABASE).remedy(
+            "To create one, run `inboxd init`. To convert an existing table, begin with \
+             `inboxd adopt --inbox TABLE --dry-run`.",
+        )
+    }
+
+    pub(crate) fn is_new_database(&self) -> bool {
+        self.summary == NEW_DATABASE
     }
 
     /// Adds lines to the detail.

@@ -370,6 +370,13 @@ impl Inbox {
             .filter(|partition| partition.stage == Stage::Attached)
     }
 
+    /// The partitions that are detached or being detached, and so still take up disk space.
+    pub(crate) fn detached(&self) -> impl Iterator<Item = &Partition> {
+        self.partitions
+            .iter()
+            .filter(|partition| matches!(partition.stage, Stage::Detaching(_) | Stage::Detached(_)))
+    }
+
     /// Whether inserts have reached this partition, so that it may have rows.
     pub(crate) fn has_begun(&self, day: &Partition, now: DateTime<Utc>) -> bool {
         day.range.from <= Bound::At(self.insert_time(now))

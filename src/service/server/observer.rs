@@ -251,7 +251,12 @@ impl Observer {
     fn reasons_to_run(&self, result: &Result<Checked>) -> Vec<RunReason> {
         let checked = match result {
             Ok(checked) => checked,
-            Err(error) if error.kind == ErrorKind::NotInitialized => {
+            Err(error)
+                if matches!(
+                    error.kind,
+                    ErrorKind::NotInitialized | ErrorKind::NewDatabase
+                ) =>
+            {
                 return vec![RunReason::NotInitialized(error.clone())];
             }
             Err(_) => return Vec::new(),

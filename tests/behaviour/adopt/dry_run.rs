@@ -154,7 +154,7 @@ async fn nothing_changes_without_a_yes_or_with_a_wrong_flag() {
 }
 
 #[tokio::test]
-async fn the_dry_run_opens_with_the_recommendation_the_answer_and_what_is_unchecked() {
+async fn the_dry_run_opens_with_the_conflict_target_the_recommendation_and_the_answer() {
     let scenario = table_with_a_message().await;
     let dry_run = async |flags: &[&str]| {
         scenario
@@ -165,6 +165,8 @@ async fn the_dry_run_opens_with_the_recommendation_the_answer_and_what_is_unchec
     let flags = ["--retention=30d", "--watch=1m"];
     let text = dry_run(&flags).await.success().stdout;
     let parts = [
+        "Before you adopt the table",
+        "`on conflict (message_id)` fails",
         "Recommendation: you do not need inboxd",
         "The definition of public.inbox allows its conversion",
         "Your consumers' statements have not been checked yet",

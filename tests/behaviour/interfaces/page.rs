@@ -3,6 +3,15 @@
 use crate::support::scenario::{Scenario, message_id};
 
 #[tokio::test]
+async fn the_durations_of_a_policy_are_shown_in_words() {
+    let scenario = Scenario::inbox().await;
+    let service = scenario.serve().await;
+    let response = service.send("GET", "/inbox?name=inbox").await;
+    let page = response.text().await.unwrap();
+    assert!(page.contains(">1 day<") && !page.contains("1day"), "{page}");
+}
+
+#[tokio::test]
 async fn a_view_that_fails_is_a_page_with_the_status_of_its_error() {
     let scenario = Scenario::inbox().await;
     let service = scenario.serve().await;

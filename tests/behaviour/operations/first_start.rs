@@ -34,6 +34,25 @@ async fn the_inbox_is_created_once_a_missing_right_is_granted() {
 }
 
 #[tokio::test]
+async fn the_inbox_is_created_at_a_restart_with_corrected_settings() {
+    let scenario = Scenario::empty().await;
+    for mistake in [
+        "[[inbox]]\ntable = 'first'\n[[inbox]]\nconsumer_roles = ['ap']",
+        "[[inbox]]\nkeep_while = 'typo is null'",
+    ] {
+        let program = scenario.inboxd(&["serve", "--init"]);
+        let service = program.config(mistake).start();
+        let has_failed = async || service.log().contains("could not set up").then_some(());
+        eventually("the setup fails", has_failed).await;
+    }
+
+    let corrected = "[[inbox]]\nconsumer_roles = ['app']";
+    let program = scenario.inboxd(&["serve", "--init"]);
+    let _service = program.config(corrected).start();
+    scenario.app.wait_for_table("public.inbox").await;
+}
+
+#[tokio::test]
 async fn a_signal_ends_a_service_that_waits_for_its_database() {
     let mut service = inboxd(&nowhere(), &["serve", "--init"]).start();
     service.wait_for_verdict("failing").await;

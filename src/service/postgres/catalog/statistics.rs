@@ -123,7 +123,7 @@ struct Request {
 impl Request {
     /// Adds all days and filters of an inbox, with their sizes.
     fn add_all(&mut self, inbox: &Inbox) {
-        for day in inbox.attached() {
+        for day in inbox.attached().chain(inbox.detached()) {
             self.add_with_size(day.oid);
         }
         for filter in inbox.parent.filters() {

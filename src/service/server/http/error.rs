@@ -86,6 +86,7 @@ impl From<Error> for ApiError {
             | ErrorKind::LoginRefused
             | ErrorKind::NoDatabase
             | ErrorKind::NoFreeConnection
+            | ErrorKind::NewDatabase
             | ErrorKind::NotInitialized => Self::unavailable(detail),
             ErrorKind::AcceptedTwice
             | ErrorKind::Refused

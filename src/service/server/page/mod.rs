@@ -19,6 +19,7 @@ use self::{
 };
 use crate::service::{
     commands::policy::override_warning,
+    format,
     health::{InboxView, PartitionState, PartitionView, Problem, Snapshot, Status},
     inbox::{Day, QualifiedName},
     postgres::{Event, RunRecord, messages::Message, store::runs::StepOutcome},
@@ -232,6 +233,10 @@ impl InboxPage<'_> {
             _ => Map::new(),
         };
         settings.insert("retention".into(), self.inbox.retention_text().into());
+        if let Some(policy) = &self.inbox.policy {
+            let delay = format::duration(policy.removal_delay);
+            settings.insert("removal_delay".into(), delay.into());
+        }
         settings.insert(
             "partition_by".into(),
             self.inbox.partition_by.to_string().into(),

@@ -1,0 +1,136 @@
+//! Shows the right form for a command line that a new user is likely to guess. clap's own tips
+//! know only similar spellings, and would answer `inboxd undo` with `inboxd run`.
+
+use clap::{
+    CommandFactory,
+    error::{ContextKind, ContextValue, ErrorKind},
+};
+
+use super::arguments::Arguments;
+use crate::service::{config::redact, format};
+
+const DATABASE_TIP: &str =
+    "name the database with DATABASE_URL=postgres://user:password@host:port/database";
+
+/// Commands and flags that inboxd does not have, and what to write instead.
+const GUESSES: [(&[&str], &str); 11] = [
+    (
+        &["undo", "revert", "rollback", "unadopt"],
+        "to convert an inbox back, run `inboxd adopt --undo`",
+    ),
+    (
+        &["convert", "migrate"],
+        "to convert a table, begin with `inboxd adopt --inbox TABLE --dry-run`",
+    ),
+    (
+        &["create", "setup"],
+        "to create an inbox, run `inboxd init`",
+    ),
+    (
+        &["start", "server", "daemon"],
+        "to start the service, run `inboxd serve`",
+    ),
+    (
+        &["health", "check", "list", "ls"],
+        "to list the inboxes with their health status, run `inboxd status`",
+    ),
+    (&["log", "logs"], "to list events, run `inboxd history`"),
+    (
+        &["forget"],
+        "to forget a message, run `inboxd message KEY --forget --reason TEXT`",
+    ),
+    (&["version"], "run `inboxd --version`"),
+    (
+        &["--table", "-t", "--schema"],
+        "name the table with `--inbox TABLE` or `--inbox SCHEMA.TABLE`",
+    ),
+    (
+        &["--port", "-p", "--host", "--listen", "--bind"],
+        "set the address of the web UI with INBOXD_HTTP__LISTEN=127.0.0.1:8087, and that of \
+         PostgreSQL with DATABASE_URL",
+    ),
+    (
+        &[
+            "--database-url",
+            "--url",
+            "--dsn",
+            "--db",
+            "--dbname",
+            "-d",
+            "--user",
+            "--username",
+            "-U",
+            "--password",
+        ],
+        DATABASE_TIP,
+    ),
+];
+
+/// Returns a tip for the word of the command line that clap has not recognised.
+pub(super) fn find(error: &clap::Error, words: &[String]) -> Option<String> {
+    let context = match error.kind() {
+        ErrorKind::InvalidSubcommand => ContextKind::InvalidSubcommand,
+        ErrorKind::UnknownArgument => ContextKind::InvalidArg,
+        _ => return None,
+    };
+    let word = error.get(context)?.to_string();
+    if word.contains("://") {
+        return Some(DATABASE_TIP.into());
+    }
+
+    let program = Arguments::command();
+    if error.kind() == ErrorKind::UnknownArgument && !word.starts_with('-') {
+        let mut words = words.iter().skip(1);
+        let command = words.find_map(|word| program.find_subcommand(word))?;
+        return tip_for_value(command, &word);
+    }
+    match GUESSES
+        .iter()
+        .find(|(guesses, _)| guesses.contains(&&*word))
+    {
+        Some((_, tip)) => Some((*tip).into()),
+        None => tip_for_misplaced_flag(&program, word.strip_prefix("--")?),
+    }
+}
+
+/// Replaces clap's own tips with this one.
+pub(super) fn show_in(error: &mut clap::Error, tip: String) {
+    error.remove(ContextKind::SuggestedArg);
+    error.remove(ContextKind::SuggestedSubcommand);
+    let tips = ContextValue::StyledStrs(vec![tip.into()]);
+    error.insert(ContextKind::Suggested, tips);
+}
+
+/// A value without a flag is most likely the table, or the length of a pause.
+fn tip_for_value(command: &clap::Command, value: &str) -> Option<String> {
+    let name = command.get_name();
+    if name == "adopt" && value == "undo" {
+        return Some("write `inboxd adopt --undo`".into());
+    }
+    let flag = ["inbox", "for"]
+        .into_iter()
+        .find(|flag| has_flag(command, flag))?;
+    let value = format::shell_word(redact(value));
+    Some(format!("write `inboxd {name} --{flag} {value}`"))
+}
+
+fn tip_for_misplaced_flag(program: &clap::Command, flag: &str) -> Option<String> {
+    let names: Vec<&str> = program
+        .get_subcommands()
+        .filter(|command| has_flag(command, flag))
+        .map(clap::Command::get_name)
+        .collect();
+    if names.is_empty() {
+        return None;
+    }
+    Some(format!(
+        "--{flag} can only follow these commands: {}",
+        names.join(", ")
+    ))
+}
+
+fn has_flag(command: &clap::Command, flag: &str) -> bool {
+    command
+        .get_arguments()
+        .any(|argument| argument.get_long() == Some(flag))
+}

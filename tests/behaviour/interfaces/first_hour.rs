@@ -1,0 +1,129 @@
+//! What the program tells a new user: guessed commands, an empty database, and the next step.
+
+use crate::support::{
+    Database, database, inboxd,
+    scenario::{FIRST_PARTITION, Scenario},
+};
+
+fn nowhere() -> Database {
+    Database::at("postgres://a@127.0.0.1:1/b")
+}
+
+#[tokio::test]
+async fn a_guessed_command_line_is_answered_with_the_right_form() {
+    for (line, form) in [
+        ("undo", "`inboxd adopt --undo`"),
+        ("adopt events", "`inboxd adopt --inbox events`"),
+        ("policy events", "`inboxd policy --inbox events`"),
+        ("pause 2h", "`inboxd pause --for 2h`"),
+        ("adopt --table events", "`--inbox TABLE`"),
+        ("serve --port 80", "INBOXD_HTTP__LISTEN="),
+        ("init --database-url=postgres://a:secret@b", "DATABASE_URL="),
+        ("init postgres://a:secret@b", "DATABASE_URL="),
+        ("serve --retention 7d", "init, policy, plan, adopt"),
+        ("acknowledge", "--publication <NAME>"),
+        ("statsu", "'status'"),
+    ] {
+        let arguments = Vec::from_iter(line.split(' '));
+        let output = inboxd(&nowhere(), &arguments).run().await;
+        output.fails(2, form);
+        assert!(!output.stderr.contains("secret"), "{output:?}");
+    }
+}
+
+#[tokio::test]
+async fn the_help_lists_the_flags_of_a_command_before_the_global_ones() {
+    let help = inboxd(&nowhere(), &["acknowledge", "--help"]).run().await;
+    let (own, global) = help.stdout.split_once("Global options:").unwrap();
+    assert!(own.contains("--inbox <TABLE>"), "{help:?}");
+    assert!(!own.contains("--json") && global.contains("--json"));
+}
+
+#[tokio::test]
+async fn the_status_tells_an_empty_database_from_one_that_has_lost_its_schema() {
+    let database = database().await;
+    let empty = inboxd(&database, &["status"]).run().await;
+    assert_eq!(empty.code, Some(2));
+    let start = "This database has no inbox yet.\nTo create one, run `inboxd init`";
+    assert!(empty.stdout.starts_with(start), "{empty:?}");
+
+    inboxd(&database, &["init"]).run().await.success();
+    database.execute("drop schema inboxd cascade").await;
+    let damaged = inboxd(&database, &["status"]).run().await;
+    assert!(damaged.stdout.starts_with("FAILING"), "{damaged:?}");
+}
+
+#[tokio::test]
+async fn init_and_adopt_suggest_missing_consumer_roles_and_end_with_the_next_step() {
+    let scenario = Scenario::empty().await;
+    let table = "create table events (id int primary key)";
+    scenario.app.execute(table).await;
+    for (arguments, lacks_roles) in [
+        (&["init"][..], true),
+        (&["init", "--consumer-roles=app"], false),
+        (&["adopt", "--yes", "--inbox=events"], true),
+    ] {
+        let text = scenario.ok(arguments).await.stdout;
+        assert_eq!(text.contains("--consumer-roles"), lacks_roles, "{text}");
+        let last_line = text.lines().last().unwrap();
+        assert!(last_line.contains("`inboxd serve`"), "{text}");
+    }
+}
+
+#[tokio::test]
+async fn the_dry_run_of_init_opens_with_a_summary_of_all_inboxes() {
+    let config = "[[inbox]]\ntable = 'a'\n[[inbox]]\ntable = 'b'\nretention = '30d'";
+    let program = inboxd(&database().await, &["init", "--dry-run"]).config(config);
+    let script = program.run().await.success().stdout;
+    let summary = Vec::from_iter(script.lines().take_while(|line| line.starts_with("--")));
+    for part in ["inbox public.a", "inbox public.b", "period of 30 days"] {
+        assert!(summary.concat().contains(part), "{summary:?}");
+    }
+}
+
+#[tokio::test]
+async fn the_dry_run_of_adopt_states_the_actual_key_and_lock_timeout() {
+    let scenario = Scenario::empty().await;
+    let tables = "create table topics (name text unique);
+        create table inbox (topic text references topics (name), id uuid, unique (topic, id))";
+    scenario.app.execute(tables).await;
+    let program = scenario.inboxd(&["adopt", "--dry-run"]);
+    let output = program.config("schedule.lock_timeout = '3s'").run().await;
+    let text = output.success().stdout;
+    let first_line = text.lines().next().unwrap();
+    assert!(first_line.contains("`on conflict (topic, id)`"), "{text}");
+    assert!(text.contains("for up to 3000 ms"), "{text}");
+}
+
+#[tokio::test]
+async fn a_value_that_cannot_be_a_key_is_refused_with_the_reason() {
+    let database = database().await;
+    inboxd(&database, &["init"]).run().await.success();
+    for (arguments, reason) in [
+        (&["message", "nonsense"][..], "message_id is not a UUID"),
+        (&["message", "a", "b"], "it needs 1 value"),
+    ] {
+        inboxd(&database, arguments).run().await.fails(1, reason);
+    }
+}
+
+#[tokio::test]
+async fn the_size_includes_a_detached_partition_that_cannot_be_dropped() {
+    let scenario = Scenario::inbox_with(&["--retention=1d", "--removal-delay=0s"]).await;
+    let fill = format!(
+        "insert into inbox (message_id, topic)
+         select gen_random_uuid(), repeat('x', 255) from generate_series(1, 4000);
+         create view dependent as table {FIRST_PARTITION}"
+    );
+    scenario.app.execute(&fill).await;
+    scenario.live_days(4).await;
+    assert!(!scenario.is_attached(FIRST_PARTITION).await);
+
+    let size = format!("select pg_total_relation_size('{FIRST_PARTITION}')");
+    let size: i64 = scenario.admin.value(&size).await;
+    let status = scenario.inboxd(&["status", "--json"]).run().await.json();
+    assert!(
+        status["inboxes"][0]["bytes"].as_i64() > Some(size),
+        "{status}"
+    );
+}
