@@ -326,11 +326,11 @@ pub(super) fn history(events: &[Event], terminal_width: Option<usize>) -> String
         return "No events.".into();
     }
     // On a terminal, a description has lines of its own. For `grep`, it stays beside its time.
-    let gap = match terminal_width {
-        Some(_) => "\n    ",
-        None => "  ",
-    };
-    let lines = events.iter().rev().map(|event| event_lines(event, gap));
+    let is_split = terminal_width.is_some();
+    let lines = events
+        .iter()
+        .rev()
+        .map(|event| event_lines(event, is_split));
     let text: String = lines.collect();
     // Keys and reasons are untrusted, so remove terminal escape codes and other controls.
     text.replace(
@@ -339,12 +339,13 @@ pub(super) fn history(events: &[Event], terminal_width: Option<usize>) -> String
     )
 }
 
-fn event_lines(event: &Event, gap: &str) -> String {
+fn event_lines(event: &Event, is_split: bool) -> String {
     let at = format::timestamp(event.at);
-    let mut text = format!(
-        "{at}  {:LEVEL_WIDTH$}{gap}{}",
-        event.level, event.description
-    );
+    let mut text = if is_split {
+        format!("{at}  {}\n    {}", event.level, event.description)
+    } else {
+        format!("{at}  {:LEVEL_WIDTH$}  {}", event.level, event.description)
+    };
     if let Some(by) = event.attribution() {
         text += &format!(" ({by})");
     }
