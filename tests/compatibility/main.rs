@@ -24,3 +24,4 @@ mod snippets;
 mod support;
 mod terminal;
 mod tls;
+mod tutorial;

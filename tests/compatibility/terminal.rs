@@ -34,3 +34,18 @@ async fn text_is_wrapped_on_a_terminal_but_json_and_sql_are_not() {
     let json = on_terminal(&scenario, "inboxd adopt --dry-run --json").await;
     serde_json::from_str::<serde_json::Value>(&json).unwrap();
 }
+
+#[tokio::test]
+async fn the_status_and_the_history_fit_a_narrow_terminal() {
+    let scenario = Scenario::empty().await;
+    scenario.ok(&["init", "--inbox=processed_events"]).await;
+    scenario.ok(&["hold", "2027-03-01"]).await;
+
+    let status = on_terminal(&scenario, "inboxd status").await;
+    assert!(status.contains("holds: 2027-03-01"), "{status}");
+    let history = on_terminal(&scenario, "inboxd history").await;
+    assert!(history.contains("info\n    Maintenance run 1"), "{history}");
+    for line in status.lines().chain(history.lines()) {
+        assert!(line.chars().count() <= WIDTH, "{line}");
+    }
+}
