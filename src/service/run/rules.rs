@@ -87,6 +87,7 @@ pub(super) enum Reason<'a> {
 /// 7. A step whose failure was costly waits for the end of its backoff, except in a manual run.
 /// 8. Once a failed wait for a lock has blocked the consumers of an inbox, no step that could block
 ///    them again is applied in this run. The service also waits for the end of that backoff.
+///    Deduplication comes first, so a step that restores it gives way only to another such step.
 pub(super) fn decide<'a>(step: &Step, situation: &Situation<'a>) -> Decision<'a> {
     if let Some(reason) = reason_to_skip(step, situation) {
         return Decision::Skip(reason);
@@ -165,8 +166,14 @@ fn failure_that_spent_budget<'a>(
     let recent = earlier_steps.iter().filter(|record| {
         record.has_blocked_consumers() && backoff::is_in_backoff(record, situation.now)
     });
-    let mut failures = situation.blocking_failures.iter().chain(recent);
-    failures.find(|failure| blocks_same_consumers(&failure.step, situation))
+    let failures = situation.blocking_failures.iter().chain(recent);
+    failures
+        .filter(|failure| restores_deduplication(&failure.step) || !restores_deduplication(step))
+        .find(|failure| blocks_same_consumers(&failure.step, situation))
+}
+
+fn restores_deduplication(step: &Step) -> bool {
+    matches!(step.action, Action::RepairGuard | Action::RestoreKey(_))
 }
 
 /// Whether a step belongs to the situation's inbox, or to one whose foreign keys lead to the same

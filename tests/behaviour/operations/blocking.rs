@@ -85,6 +85,32 @@ async fn a_transaction_of_unknown_age_blocks_consumers_once_until_the_backoff_ha
 }
 
 #[tokio::test]
+async fn a_run_with_the_default_timeout_queues_behind_a_transaction_of_any_age() {
+    let scenario = with_foreign_key(Server::start(&[])).await;
+    let _idle = scenario.open_transaction(UPDATE_ORDER).await;
+    scenario.server.clock.step(TimeDelta::seconds(11));
+
+    scenario.inboxd(&["run"]).run().await;
+    assert!(failed_waits(&scenario) > 0);
+}
+
+#[tokio::test]
+async fn the_guard_is_repaired_although_another_step_has_spent_the_budget() {
+    let scenario = with_foreign_key(Server::start(&[])).await;
+    let disable = "alter table inbox disable trigger inboxd_guard";
+    scenario.app.execute(disable).await;
+    let mut idle = scenario.admin.connect().await;
+    let begin = format!("begin; {UPDATE_ORDER}");
+    attempt_on(&mut idle, &begin).await.unwrap();
+
+    with_lock_timeout(&scenario, &["run"], "500ms").run().await;
+
+    assert_eq!(failed_waits(&scenario), 1);
+    let disabled = "select count(*) from pg_trigger where tgenabled = 'D'";
+    assert_eq!(scenario.app.value::<i64>(disabled).await, 0);
+}
+
+#[tokio::test]
 async fn a_run_queues_behind_autovacuum_which_then_yields() {
     let server = Server::start(&[("autovacuum_naptime", "1")]);
     let scenario = with_foreign_key(server).await;

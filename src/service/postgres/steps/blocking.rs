@@ -1,8 +1,8 @@
 //! Lists the locks with which a step can block consumers, and limits the waits for those locks.
 //!
-//! Consumers queue behind a request for such a lock, even if it is never granted. A step therefore
-//! does not queue behind a long transaction, and reports a long wait that has failed.
-//! `run/rules.rs` then keeps the other steps from waiting too.
+//! Consumers queue behind a request for such a lock, even if it is never granted. With a raised lock
+//! timeout, a step therefore does not queue behind a long transaction, and reports a wait that has
+//! failed. `run/rules.rs` then keeps the other steps from waiting too.
 
 use std::time::Instant;
 
@@ -95,7 +95,10 @@ impl<Work: Attempt<Output = ()>> Attempt for Limited<'_, Work> {
     type Output = ();
 
     async fn attempt(&self, session: &mut Session) -> Result<()> {
-        if !can_block_consumers(self.action, self.inbox) {
+        // A wait of the default length is harmless, and is the only way past consumers whose
+        // transactions follow each other without a gap.
+        let is_raised = lock_limits::short_timeout(self.inbox) > SHORT_LOCK_TIMEOUT;
+        if !is_raised || !can_block_consumers(self.action, self.inbox) {
             return self.work.attempt(session).await;
         }
         refuse_to_queue(session, self.action, self.inbox).await?;
@@ -103,10 +106,9 @@ impl<Work: Attempt<Output = ()>> Attempt for Limited<'_, Work> {
         let start = Instant::now();
         let mut result = self.work.attempt(session).await;
         if let Err(error) = &mut result {
-            // Neither a wait of the default length nor a `nowait` lock uses up the budget.
-            let is_raised = lock_limits::short_timeout(self.inbox) > SHORT_LOCK_TIMEOUT;
+            // A `nowait` lock does not use up the budget.
             error.has_blocked_consumers |=
-                is_raised && error.kind == ErrorKind::Busy && start.elapsed() > SHORT_LOCK_TIMEOUT;
+                error.kind == ErrorKind::Busy && start.elapsed() > SHORT_LOCK_TIMEOUT;
         }
         result
     }
