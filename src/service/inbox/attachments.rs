@@ -75,7 +75,8 @@ fn read_record(table: &Parent) -> Option<Record> {
 fn is_known_to(filter: &Filter, attachment: &Attachment, table: &Parent) -> bool {
     let listed = &filter.attachments;
     if listed.is_empty() {
-        return true;
+        // A filter of a later version has no list, and cannot stand in for a lost record.
+        return filter.table_version.is_none();
     }
     let Some(partition) = table.attached().find(|day| day.oid == attachment.partition) else {
         return false;
@@ -152,6 +153,14 @@ mod tests {
             { facts.restore(); facts.attach(23) } => "23";
             attach_all(&mut facts) => "18, 19, 20, 21, 22, 23, 24";
         }
+    }
+
+    #[test]
+    fn a_lost_record_explains_nothing() {
+        let mut facts = Facts::guarded();
+        facts.function("day").comment = None;
+        facts.attach(23);
+        assert!(unchecked(&facts).contains("23"));
     }
 
     #[test]
