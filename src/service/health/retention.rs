@@ -8,7 +8,7 @@ use chrono::{DateTime, Utc};
 use super::{Problem, ProblemKind};
 use crate::service::{
     format,
-    inbox::{Day, Inbox, Policy, Safeguards},
+    inbox::{Day, Inbox, Partition, Policy, Safeguards},
     plan::removal_at,
     run::command::Command,
 };
@@ -142,8 +142,15 @@ fn describe_changes(
 /// Says which affected messages go first, and when. `None` if no removal is scheduled.
 fn describe_first_removal(inbox: &Inbox, now: DateTime<Utc>) -> Option<String> {
     let rules = inbox.removal_rules();
+    let former_retention = inbox.safeguards_given_up().retention;
+    // A second change does not restart the delay of what the first one has made expire.
+    let is_affected = |day: &&Partition| {
+        let former_expiry = day.retained_from.zip(former_retention);
+        rules.is_restarted(day) || former_expiry.is_some_and(|(from, period)| now < from + period)
+    };
+
     let mut removals = Vec::new();
-    for partition in inbox.attached().filter(|day| rules.is_restarted(day)) {
+    for partition in inbox.attached().filter(is_affected) {
         if let Some(at) = removal_at(&partition.as_if_closed(), rules, now) {
             removals.push((at, partition.range));
         }

@@ -114,6 +114,15 @@ async fn a_shortened_retention_is_a_warning_with_its_cost_and_can_be_undone() {
 }
 
 #[tokio::test]
+async fn the_warning_after_a_second_shortening_still_names_what_the_first_one_removes() {
+    let scenario = twenty_days_of_thirty().await;
+    scenario.ok(&["policy", "--retention", "15d"]).await;
+    scenario.ok(&["policy", "--retention", "14d"]).await;
+    let detail = scenario.status().await["problems"][0]["detail"].to_string();
+    assert!(detail.contains("messages of 2027-03-01 to "), "{detail}");
+}
+
+#[tokio::test]
 async fn a_shortened_retention_takes_effect_after_the_removal_delay() {
     let scenario = twenty_days_of_thirty().await;
     scenario.ok(&["policy", "--retention", "15d"]).await;
