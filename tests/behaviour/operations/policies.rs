@@ -118,7 +118,8 @@ async fn the_warning_after_a_second_shortening_still_names_what_the_first_one_re
     let scenario = twenty_days_of_thirty().await;
     scenario.ok(&["policy", "--retention", "15d"]).await;
     scenario.ok(&["policy", "--retention", "14d"]).await;
-    let detail = scenario.status().await["problems"][0]["detail"].to_string();
+    let status = scenario.inboxd(&["status", "--json"]).run().await.json();
+    let detail = status["problems"][0]["detail"].to_string();
     assert!(detail.contains("messages of 2027-03-01 to "), "{detail}");
 }
 
