@@ -121,15 +121,20 @@ async fn a_stopped_server_a_silent_one_and_a_dropped_database_delay_no_other() {
     shards.proxy.restore();
     failing.remove(&name(3));
     // The partitions that expired during the outage are overdue until their removal delay ends.
-    for recovered in &failing {
-        eventually("an overdue partition as the only problem", async || {
-            let status = service.status().await?;
-            let problems = status["databases"][recovered]["problems"].as_array()?;
-            let detail = problems.first()?["detail"].as_str()?;
-            (problems.len() == 1 && detail.contains("Its removal delay ends")).then_some(())
-        })
-        .await;
+    for day in 20..22 {
+        let today = shards.servers[0].clock.now().date_naive().to_string();
+        for recovered in &failing {
+            eventually("an overdue partition as the only problem", async || {
+                let status = service.status().await?;
+                let database = &status["databases"][recovered];
+                let problems = database["problems"].as_array()?;
+                let has_run = database["last_run"]["started_at"].as_str()? > today.as_str();
+                (has_run && problems.len() == 1 && problems[0]["kind"] == "overdue_partition")
+                    .then_some(())
+            })
+            .await;
+        }
+        shards.set_day(day + 1);
     }
-    shards.set_day(22);
     shards.wait_for(&service, &[name(3)].into()).await;
 }
