@@ -32,9 +32,11 @@ EVENING = 23  # the hour of the measurements by day, when today's index is almos
 RANDOM_FILLFACTOR = 70  # how full random keys leave an index
 LOADERS = 2
 SAMPLES = 200
+FOLDER_BYTES_PER_MESSAGE = 400  # two copies of the cluster, and the WAL
 
 LABELS = {
     "highest_rate": "highest rate, messages a second",
+    "highest_busy": "disk's utilisation at that rate, %",
     "day_rate": "rate by day",
     "day_busy": "disk's utilisation by day, %",
     "day_p99_ms": "p99 latency by day, ms",
@@ -175,16 +177,8 @@ class LoadedTable:
     def pause(self, share):
         return lambda: time.sleep(self.options.seconds * share)
 
-    def highest_rate(self):
-        """The first messages do not count, because no checkpoint has to write their pages yet."""
-        with self.disk.limited():
-            self.with_consumers(self.pause(0.5))
-            rate = self.with_consumers(self.pause(0.5))["rate"]
-        self.sql("checkpoint")
-        return rate
-
-    def at_fixed_rate(self, meanwhile):
-        """A latency counts from the time at which the message was due."""
+    def on_limited_disk(self, meanwhile, *limits):
+        """With a fixed rate, a latency counts from the time at which the message was due."""
         figures = {}
 
         def watch():
@@ -196,12 +190,22 @@ class LoadedTable:
                            wal_mb=int(self.sql(f"select pg_current_wal_lsn() - '{wal}'")) / 1e6)
 
         with self.disk.limited():
-            result = self.with_consumers(watch, f"--rate={self.options.rate}")
+            result = self.with_consumers(watch, *limits)
         return figures | {"rate": result["rate"]} | result["since_due"]
+
+    def at_highest_rate(self):
+        """The first messages do not count, because no checkpoint has to write their pages yet."""
+        self.on_limited_disk(self.pause(0.5))
+        figures = self.on_limited_disk(self.pause(0.5))
+        self.sql("checkpoint")
+        return figures
+
+    def at_fixed_rate(self, meanwhile):
+        return self.on_limited_disk(meanwhile, f"--rate={self.options.rate}")
 
     def day_and_night(self, memory_mb):
         with self.evening(memory_mb):
-            highest_rate = self.highest_rate()
+            highest = self.at_highest_rate()
             self.at_fixed_rate(self.pause(0.5))
             day = self.at_fixed_rate(self.pause(1))
             self.server.clock.set(days=self.today + 1, hours=0.2)
@@ -209,10 +213,11 @@ class LoadedTable:
                 lambda: self.table.clean_at_night(self.server, self.options.retention))
             morning = self.at_fixed_rate(self.pause(0.5))
             self.check_rows()
-        progress(f"{self.table.name}, {memory_mb} MB: {highest_rate:.0f} messages a second, "
+        progress(f"{self.table.name}, {memory_mb} MB: {highest['rate']:.0f} messages a second, "
                  f"p99 {day['p99_ms']:.1f} ms by day and {night['p99_ms']:.1f} ms at night")
         return night | {f"day_{what}": figure for what, figure in day.items()} | {
-            "highest_rate": highest_rate, "timeline": night["timeline"] + morning["timeline"]}
+            "highest_rate": highest["rate"], "highest_busy": highest["busy"],
+            "timeline": night["timeline"] + morning["timeline"]}
 
     def check_rows(self):
         """The first day is gone, and the messages of all other days are still duplicates."""
@@ -240,6 +245,8 @@ class LoadedTable:
 
             progress(f"{self.table.name}: repairing")
             figures = self.at_fixed_rate(run_repair)
+            progress(f"{self.table.name}: {figures['seconds']:.0f} s of repair, "
+                     f"and messages were up to {figures['longest_ms'] / 1000:.0f} s late")
             if ended:
                 assert ended == [0], "the repair has failed"
                 assert self.sql(NEWEST_FILTER) != old_filter, "the repair has built no filter"
@@ -250,6 +257,10 @@ def measure(options):
     """Returns the rounds of each case, for the nights and for the repairs."""
     if options.messages < 1000 * options.retention:
         raise SystemExit(f"a day has too few messages: use --messages {1000 * options.retention}")
+    needed = options.messages * FOLDER_BYTES_PER_MESSAGE
+    if shutil.disk_usage(options.folder).free < needed:
+        raise SystemExit(f"this needs {needed / 1e9:.0f} GB in {options.folder}: "
+                         "use fewer --messages, or another --folder")
     compared = [table for table in COMPARED if table.schema in options.tables]
     if options.baseline:
         Server.baseline = options.baseline.resolve()

@@ -1,6 +1,6 @@
 // Preloaded into PostgreSQL, this makes its files as slow as those on a disk with limited IOPS and
 // bandwidth. All processes share one queue. Each access books its cost there, and waits for its
-// turn. The data stays in the real machine's page cache, and is never flushed.
+// turn. The files themselves should be in memory, and are never flushed.
 #define _GNU_SOURCE
 #include <dlfcn.h>
 #include <errno.h>
@@ -15,6 +15,7 @@
 
 #define NS_PER_SECOND 1000000000L
 #define FILES 4096
+#define REQUEST_BYTES (256 * 1024)
 #define REAL(name) static __typeof__(name) *real; if (!real) real = dlsym(RTLD_NEXT, #name)
 
 enum direction { READ, WRITE };
@@ -27,6 +28,8 @@ static struct {
 
 // Where this process's last read and last write of each file ended.
 static off_t end_of_last[2][FILES];
+// When the disk gets to this process's last access.
+static int64_t turn;
 
 __attribute__((constructor)) static void map_disk(void) {
     int file = open(getenv("DISKSHIM_FILE"), O_RDWR);
@@ -56,8 +59,8 @@ static int64_t book(int64_t cost) {
     return start;
 }
 
-// A sequential access costs only its bytes, as it would with read-ahead and merged writes. Only a
-// random read waits for the disk's answer.
+// Read-ahead and merged writes turn sequential accesses into large requests. They therefore cost
+// only their bytes, and wait only once for each request. A random read also waits for the answer.
 static ssize_t charge(enum direction direction, int file, off_t offset, ssize_t bytes) {
     if (bytes <= 0 || !disk->ns_per_operation) return bytes;
 
@@ -67,7 +70,12 @@ static ssize_t charge(enum direction direction, int file, off_t offset, ssize_t 
 
     int64_t cost = bytes * disk->ns_per_megabyte / 1000000;
     if (is_random && cost < disk->ns_per_operation) cost = disk->ns_per_operation;
-    sleep_until(book(cost) + (is_random && direction == READ ? disk->latency_ns : 0));
+    turn = book(cost);
+    if (is_random) {
+        sleep_until(turn + (direction == READ ? disk->latency_ns : 0));
+    } else if (offset / REQUEST_BYTES != *end / REQUEST_BYTES) {
+        sleep_until(turn);
+    }
     return bytes;
 }
 
@@ -91,9 +99,10 @@ ssize_t pwritev(int file, const struct iovec *buffers, int count, off_t offset) 
     return charge(WRITE, file, offset, real(file, buffers, count, offset));
 }
 
-// The writes have already been charged, so a flush only waits for the disk's answer.
+// The writes have already been charged, so a flush only waits for them and for the disk's answer.
 int fdatasync(int file) {
     (void)file;
+    sleep_until(turn);
     sleep_until(now() + disk->latency_ns);
     return 0;
 }
