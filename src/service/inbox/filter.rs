@@ -217,9 +217,9 @@ pub(crate) struct NextFilter {
     pub(crate) segments: Vec<Segment>,
     pub(crate) until: Day,
     pub(crate) buckets: i64,
-    /// Whether the build pauses, so that its WAL does not delay other commits. It does not while
-    /// several segments are pending: the inserts' searches then load the disk more than the build
-    /// does, and every pause prolongs them.
+    /// Whether the build pauses, so that its WAL does not delay other commits. It does not if
+    /// there is no filter, or several segments are pending: the inserts' searches then load the
+    /// disk more than the build does, and every pause prolongs them.
     pub(crate) is_throttled: bool,
 }
 
@@ -319,7 +319,7 @@ impl FilterPlanner {
                 .map_or(self.closed_before, |last| last.until),
             segments,
             buckets,
-            is_throttled: pending.len() == 1,
+            is_throttled: base.is_some() && pending.len() == 1,
         }
     }
 
@@ -446,7 +446,7 @@ mod tests {
     }
 
     #[test]
-    fn a_build_is_throttled_only_if_it_lacks_a_single_segment() {
+    fn a_build_is_throttled_only_if_a_filter_exists_and_lacks_a_single_segment() {
         let planner = planner(7, 1..=3);
         let days = [1, 2, 3].map(|from| segment(from, from + 1, MILLION));
         let is_throttled = |covered| {
@@ -455,6 +455,7 @@ mod tests {
             next.is_throttled
         };
         assert_eq!([is_throttled(1), is_throttled(2)], [false, true]);
+        assert!(!planner.next(None, &pending(&days[..1])).is_throttled);
     }
 
     #[test]

@@ -27,9 +27,10 @@ use crate::service::{
     },
 };
 
-/// The pending messages are estimated from about this much of their partitions. That is some
-/// thousand pages, and so is right to within a few percent.
-const SAMPLE_BYTES: u64 = 64_000_000;
+/// The pending messages are estimated from about this much of their partitions. That is a thousand
+/// pages, which is right to within a few percent. Each is a random read: on a saturated disk,
+/// eight times as many took 50 seconds.
+const SAMPLE_BYTES: u64 = 8_000_000;
 
 /// Builds and installs the next filter, which may not cover all closed days yet. No open
 /// transaction may still insert into a closed day.
