@@ -28,8 +28,8 @@ use crate::service::{
 };
 
 /// The pending messages are estimated from about this much of their partitions. That is a thousand
-/// pages, which is right to within a few percent. Each is a random read: on a saturated disk,
-/// eight times as many took 50 seconds.
+/// pages, so the total is right to within a few percent. Each page is a random read, and a sample
+/// of 64 MB took 50 seconds on a saturated disk.
 const SAMPLE_BYTES: u64 = 8_000_000;
 
 /// Builds and installs the next filter, which may not cover all closed days yet. No open
