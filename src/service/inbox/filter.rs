@@ -217,9 +217,9 @@ pub(crate) struct NextFilter {
     pub(crate) segments: Vec<Segment>,
     pub(crate) until: Day,
     pub(crate) buckets: i64,
-    /// Whether the build pauses, so that its WAL does not delay other commits. It does not if
-    /// there is no filter, or several segments are pending: the inserts' searches then load the
-    /// disk more than the build does, and every pause prolongs them.
+    /// Whether the build pauses, so that its WAL does not delay other commits. It does not while
+    /// several partitions are pending: the inserts' searches then load the disk more than the
+    /// build does, and every pause prolongs them.
     pub(crate) is_throttled: bool,
 }
 
@@ -319,7 +319,7 @@ impl FilterPlanner {
                 .map_or(self.closed_before, |last| last.until),
             segments,
             buckets,
-            is_throttled: base.is_some() && pending.len() == 1,
+            is_throttled: self.partitions_in(&pending_segments) <= 1,
         }
     }
 
@@ -353,6 +353,11 @@ impl FilterPlanner {
         } else {
             segments.push(next);
         }
+    }
+
+    fn partitions_in(&self, segments: &[Segment]) -> usize {
+        let is_inside = |range: &&Range| segments.iter().any(|it| range.overlaps(it.range()));
+        self.partitions.iter().filter(is_inside).count()
     }
 
     fn has_partition_of(&self, segment: Segment) -> bool {
@@ -446,16 +451,18 @@ mod tests {
     }
 
     #[test]
-    fn a_build_is_throttled_only_if_a_filter_exists_and_lacks_a_single_segment() {
-        let planner = planner(7, 1..=3);
-        let days = [1, 2, 3].map(|from| segment(from, from + 1, MILLION));
-        let is_throttled = |covered| {
-            let base = filter(65_536, &days[..covered]);
-            let next = planner.next(Some(&base), &pending(&days[covered..]));
+    fn a_build_is_throttled_only_if_a_single_partition_is_pending() {
+        let is_throttled = |segments: &[Segment]| {
+            let next = planner(24, 1..=3).next(None, &pending(segments));
             next.is_throttled
         };
-        assert_eq!([is_throttled(1), is_throttled(2)], [false, true]);
-        assert!(!planner.next(None, &pending(&days[..1])).is_throttled);
+        assert!(is_throttled(&[segment(3, 4, MILLION)]));
+        assert!(!is_throttled(&[segment(1, 4, MILLION)]));
+        assert!(!is_throttled(&[1, 2].map(|from| segment(
+            from,
+            from + 1,
+            0
+        ))));
     }
 
     #[test]
