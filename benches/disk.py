@@ -10,8 +10,11 @@ import signal
 import struct
 import subprocess
 import time
+from collections import defaultdict
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import replace
+from itertools import chain
+from pathlib import Path
 
 import plots
 import report
@@ -32,6 +35,7 @@ EVENING = 23  # the hour of the measurements by day, when today's index is almos
 RANDOM_FILLFACTOR = 70  # how full random keys leave an index
 LOADERS = 2
 SAMPLES = 200
+TIMELINE_SECONDS = 5
 FOLDER_BYTES_PER_MESSAGE = 400  # two copies of the cluster, and the WAL
 
 LABELS = {
@@ -45,7 +49,28 @@ LABELS = {
     "p99_ms": "p99 latency meanwhile, ms",
     "longest_ms": "longest latency meanwhile, ms",
     "wal_mb": "WAL meanwhile, MB",
+    "stolen": "CPU time that the host took meanwhile, %",
 }
+
+
+def stolen_seconds():
+    """The time per core that the host has given to other virtual machines."""
+    ticks = int(Path("/proc/stat").read_text().split()[8])
+    return ticks / os.sysconf("SC_CLK_TCK") / os.cpu_count()
+
+
+def figures_of(messages, phase):
+    """Of the messages that ended in a phase. A latency counts from when the message was due."""
+    start, seconds = phase["started"], phase["seconds"]
+    count = max(round(seconds / TIMELINE_SECONDS), 1)
+    periods = defaultdict(list)
+    for message in messages:
+        if start <= message.ended < start + seconds:
+            periods[int((message.ended - start) / seconds * count)].append(message.ms_since_due)
+    times = list(chain(*periods.values()))
+    timeline = [(start + (number + 0.5) * seconds / count, speed.latencies(period)["p99_ms"])
+                for number, period in sorted(periods.items())]
+    return speed.latencies(times) | {"rate": len(times) / seconds, "timeline": timeline}
 
 
 class Disk:
@@ -177,47 +202,48 @@ class LoadedTable:
     def pause(self, share):
         return lambda: time.sleep(self.options.seconds * share)
 
-    def on_limited_disk(self, meanwhile, *limits):
-        """With a fixed rate, a latency counts from the time at which the message was due."""
-        figures = {}
+    def watch(self, action):
+        started, busy, stolen = time.time(), self.disk.busy_seconds(), stolen_seconds()
+        wal = self.sql("select pg_current_wal_lsn()")
+        action()
+        seconds = time.time() - started
+        return {"started": started, "seconds": seconds,
+                "busy": 100 * (self.disk.busy_seconds() - busy) / seconds,
+                "stolen": 100 * (stolen_seconds() - stolen) / seconds,
+                "wal_mb": int(self.sql(f"select pg_current_wal_lsn() - '{wal}'")) / 1e6}
 
-        def watch():
-            started, busy = time.monotonic(), self.disk.busy_seconds()
-            wal = self.sql("select pg_current_wal_lsn()")
-            meanwhile()
-            seconds = time.monotonic() - started
-            figures.update(seconds=seconds, busy=100 * (self.disk.busy_seconds() - busy) / seconds,
-                           wal_mb=int(self.sql(f"select pg_current_wal_lsn() - '{wal}'")) / 1e6)
+    def on_limited_disk(self, actions, *limits):
+        """Returns the figures of each action, during which the same clients keep sending.
 
+        The first messages do not count. Their connections are new, and no checkpoint has to write
+        their pages yet.
+        """
+        phases = []
         with self.disk.limited():
-            result = self.with_consumers(watch, *limits)
-        return figures | {"rate": result["rate"]} | result["since_due"]
+            sent = self.with_consumers(
+                lambda: phases.extend(map(self.watch, [self.pause(0.5), *actions])), *limits)
+        return [phase | figures_of(sent["messages"], phase) for phase in phases[1:]]
 
-    def at_highest_rate(self):
-        """The first messages do not count, because no checkpoint has to write their pages yet."""
-        self.on_limited_disk(self.pause(0.5))
-        figures = self.on_limited_disk(self.pause(0.5))
-        self.sql("checkpoint")
-        return figures
+    def at_fixed_rate(self, *actions):
+        return self.on_limited_disk(actions, f"--rate={self.options.rate}")
 
-    def at_fixed_rate(self, meanwhile):
-        return self.on_limited_disk(meanwhile, f"--rate={self.options.rate}")
+    def spend_night(self):
+        self.server.clock.set(days=self.today + 1, hours=0.2)
+        self.table.clean_at_night(self.server, self.options.retention)
 
     def day_and_night(self, memory_mb):
         with self.evening(memory_mb):
-            highest = self.at_highest_rate()
-            self.at_fixed_rate(self.pause(0.5))
-            day = self.at_fixed_rate(self.pause(1))
-            self.server.clock.set(days=self.today + 1, hours=0.2)
-            night = self.at_fixed_rate(
-                lambda: self.table.clean_at_night(self.server, self.options.retention))
-            morning = self.at_fixed_rate(self.pause(0.5))
+            [highest] = self.on_limited_disk([self.pause(0.5)])
+            self.sql("checkpoint")
+            day, night, morning = self.at_fixed_rate(
+                self.pause(1), self.spend_night, self.pause(0.5))
             self.check_rows()
         progress(f"{self.table.name}, {memory_mb} MB: {highest['rate']:.0f} messages a second, "
                  f"p99 {day['p99_ms']:.1f} ms by day and {night['p99_ms']:.1f} ms at night")
-        return night | {f"day_{what}": figure for what, figure in day.items()} | {
-            "highest_rate": highest["rate"], "highest_busy": highest["busy"],
-            "timeline": night["timeline"] + morning["timeline"]}
+        timeline = [(when - night["started"], ms)
+                    for phase in (day, night, morning) for when, ms in phase["timeline"]]
+        return night | {f"day_{what}": day[what] for what in ("rate", "busy", "p99_ms")} | {
+            "highest_rate": highest["rate"], "highest_busy": highest["busy"], "timeline": timeline}
 
     def check_rows(self):
         """The first day is gone, and the messages of all other days are still duplicates."""
@@ -232,7 +258,6 @@ class LoadedTable:
     def repair(self):
         """A repair that has not ended in time is cut off."""
         with self.evening(self.options.memory):
-            self.at_fixed_rate(self.pause(0.5))
             old_filter, ended = self.sql(NEWEST_FILTER), []
 
             def run_repair():
@@ -244,7 +269,7 @@ class LoadedTable:
                     inboxd.kill()
 
             progress(f"{self.table.name}: repairing")
-            figures = self.at_fixed_rate(run_repair)
+            [figures] = self.at_fixed_rate(run_repair)
             progress(f"{self.table.name}: {figures['seconds']:.0f} s of repair, "
                      f"and messages were up to {figures['longest_ms'] / 1000:.0f} s late")
             if ended:
@@ -303,7 +328,5 @@ def render(results, folder):
     drawn = {name: run for name, run in typical.items()
              if name.startswith((tables.INBOXD.name, tables.BATCHED_DELETE.name))}
     plots.latencies(folder / "night.svg", f"A night on a modelled disk: {conditions}", {
-        name: [((index - len(run["day_timeline"])) * speed.TIMELINE_SECONDS, ms)
-               for index, ms in enumerate(run["day_timeline"] + run["timeline"])]
-        for name, run in (drawn or typical).items()})
+        name: run["timeline"] for name, run in (drawn or typical).items()})
     return text

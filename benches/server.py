@@ -47,6 +47,21 @@ def use_program(path):
 
 
 @contextlib.contextmanager
+def cores_kept_awake():
+    """Spins on each core at the lowest priority, which takes no time from other processes.
+
+    A host takes milliseconds to wake an idle virtual core. That has doubled the p99 latency.
+    """
+    with contextlib.ExitStack() as stack:
+        for core in os.sched_getaffinity(0):
+            spinner = stack.enter_context(subprocess.Popen(
+                ["chrt", "--idle", "0", "taskset", "--cpu-list", str(core),
+                 "sh", "-c", "while kill -0 $PPID; do :; done"]))
+            stack.callback(spinner.kill)
+        yield
+
+
+@contextlib.contextmanager
 def private_server(parent):
     """Yields a server that is ready to be started, and removes it. A failure prints its log."""
     with tempfile.TemporaryDirectory(prefix="inboxd-bench-", dir=parent) as folder:

@@ -182,7 +182,7 @@ class LargeInbox:
         size = int(server.sql(f"select pg_total_relation_size('{new_filter}')", table=INBOXD))
         figures.update(covered_millions=ids / 1e6, filter_bytes=size / ids,
                        longest_ms=inserts["longest_ms"], p99_ms=inserts["p99_ms"],
-                       behind_ms=inserts["since_due"]["longest_ms"],
+                       behind_ms=max(message.ms_since_due for message in inserts["messages"]),
                        control_ms=control["longest_ms"])
         progress(f"{command}: {figures}")
         assert new_filter != old_filter, f"`inboxd {command}` has built no filter"

@@ -9,13 +9,12 @@ import signal
 import subprocess
 import tempfile
 import time
-from collections import defaultdict
 from dataclasses import dataclass, replace
-from itertools import chain
 from pathlib import Path
+from typing import NamedTuple
 
 import tables
-from server import Server, private_server, progress, wait, wait_until
+from server import Server, cores_kept_awake, private_server, progress, wait, wait_until
 from tables import NEWEST_FILTER
 
 NUMBER = ":number::bigint"
@@ -38,7 +37,6 @@ UPDATE = f"""
 SORTED = "order by 1, 2"
 BATCH_TURN_FACTOR = 10  # batches are so fast that a usual turn would be over at once
 CONTROL_SECONDS = 30  # the most time for which messages are watched after a night's run
-TIMELINE_SECONDS = 5
 
 
 @dataclass(frozen=True)
@@ -49,6 +47,12 @@ class Load:
     batch: int = 1
     is_replay: bool = False
     is_update: bool = False
+
+
+class Message(NamedTuple):
+    ended: float  # in Unix time
+    ms: float
+    ms_since_due: float  # with --rate, this includes the wait for a free client
 
 
 PAIR = tables.ORDINARY, tables.INBOXD
@@ -71,16 +75,11 @@ def latencies(milliseconds):
 
 
 def read_logs(folder):
-    """Reads pgbench's logs. With --rate, only `since_due` counts the wait for a free client."""
-    rows = [list(map(int, line.split()))
-            for log in folder.iterdir() for line in log.read_text().splitlines()]
-    start, periods, started = min(row[4] for row in rows), defaultdict(list), []
-    for _, _, total_us, _, second, _, *lag_us in rows:
-        started.append((total_us - sum(lag_us)) / 1000)
-        periods[(second - start) // TIMELINE_SECONDS].append(total_us / 1000)
-    timeline = [latencies(periods[period])["p99_ms"] for period in sorted(periods)]
-    since_due = latencies(chain(*periods.values())) | {"timeline": timeline}
-    return latencies(started) | {"since_due": since_due}
+    """Returns the messages in pgbench's logs."""
+    rows = (map(int, line.split())
+            for log in folder.iterdir() for line in log.read_text().splitlines())
+    return [Message(second + us / 1e6, (total_us - sum(lag_us)) / 1000, total_us / 1000)
+            for _, _, total_us, _, second, us, *lag_us in rows]
 
 
 def choose_loads(options):
@@ -156,6 +155,7 @@ class Comparison:
         before = self.server.cpu_seconds()
         with self.send(table, load, first, f"--transactions={statements}") as (_, result):
             pass
+        del result["messages"]
         result["cpu_us"] = (self.server.cpu_seconds() - before) * 1e6 / sent
         wait_until(lambda: self.count_rows(table) == expected_rows, f"{new} new rows", seconds=60)
         return result
@@ -196,7 +196,8 @@ class Comparison:
                 wait(pgbench)
             finally:
                 pgbench.kill()
-            result.update(read_logs(Path(logs)))
+            result["messages"] = read_logs(Path(logs))
+        result.update(latencies(message.ms for message in result["messages"]))
         result["rate"] = float(re.search(r"tps = ([\d.]+)", output)[1]) * load.batch
 
     def send_during(self, meanwhile, table, load, *limits):
@@ -204,7 +205,8 @@ class Comparison:
         self.unused_number += 10**9
         has_sent = """select count(*) from pg_stat_activity
                       where application_name = 'pgbench' and query ~ '^(insert|commit)'"""
-        with self.send(table, load, self.unused_number, "-T86400", *limits) as (pgbench, result):
+        with (cores_kept_awake(),
+              self.send(table, load, self.unused_number, "-T86400", *limits) as (pgbench, result)):
             wait_until(lambda: self.server.sql(has_sent) != "0", "the first message", seconds=60)
             meanwhile()
             pgbench.send_signal(signal.SIGALRM)  # as if its time were over
