@@ -323,10 +323,18 @@ def render(results, folder):
     if repairs:
         text += "\n" + table(f"Repair with {conditions}", repairs)
 
-    typical = {name: sorted(runs, key=lambda run: run["p99_ms"])[len(runs) // 2]
-               for name, runs in nights.items()}
-    drawn = {name: run for name, run in typical.items()
-             if name.startswith((tables.INBOXD.name, tables.BATCHED_DELETE.name))}
-    plots.latencies(folder / "night.svg", f"A night on a modelled disk: {conditions}", {
-        name: run["timeline"] for name, run in (drawn or typical).items()})
+    draw_night(folder / "night.svg", f"A modelled disk with {conditions}", nights)
     return text
+
+
+def draw_night(path, title, nights):
+    """Compares inboxd with the batched DELETE. Each line is the round with the median p99."""
+    compared = tables.INBOXD.name, tables.BATCHED_DELETE.name
+    drawn = {name: runs for name, runs in nights.items() if name.startswith(compared)} or nights
+    lines = {name: sorted(runs, key=lambda run: run["p99_ms"])[len(runs) // 2]["timeline"]
+             for name, runs in drawn.items()}
+    headings = {"highest_rate": "highest rate, messages/s", "day_busy": "disk's load by day, %",
+                "seconds": "nightly cleanup, s"}
+    plots.night(path, title, lines, {
+        heading: {name: [run[what] for run in runs] for name, runs in drawn.items()}
+        for what, heading in headings.items()})

@@ -15,41 +15,52 @@ def data(name, rows):
     return "\n".join([f"${name} << END", *(" ".join(map(str, row)) for row in rows), "END"])
 
 
-def draw(path, height, commands):
+def draw(path, title, height, commands):
     script = [f"set terminal svg size 900,{height} font 'sans-serif,13' noenhanced "
-              "background 'white'", "set tics nomirror", *commands, "unset multiplot"]
+              "background 'white'", f'set multiplot title "{title}"', *commands, "unset multiplot"]
     path.write_bytes(subprocess.check_output(["gnuplot"], input="\n".join(script).encode()))
 
 
-def bars(path, title, panels):
+def place(left, right, bottom, top):
+    """Starts a panel. Its edges are fractions of the picture."""
+    return (f"reset; set tics nomirror; set margins at screen {left}, at screen {right}, "
+            f"at screen {bottom}, at screen {top}")
+
+
+def bars(panels, top, colour_of):
     """Panels side by side. Each maps the same names to the values of all runs."""
-    commands = [f'set multiplot layout 1,{len(panels)} title "{title}" '
-                "margins 0.21,0.98,0.03,0.78 spacing 0.03",
-                "unset key; unset xtics; set border 2; set ytics scale 0; set style fill solid"]
-    for heading, runs in panels.items():
+    commands, left, share = [], 0.25, 0.75 / len(panels)
+    for index, (heading, runs) in enumerate(panels.items()):
         rows = [(f'"{name}"', median(values), min(values), max(values),
-                 int(BLUE if "inboxd" in name else GREY, 16), f'"{number(median(values))}"')
+                 int(colour_of(name), 16), f'"{number(median(values))}"')
                 for name, values in runs.items()]
-        width = 1.35 * max(map(max, runs.values())) or 1
+        width = 1.4 * max(map(max, runs.values())) or 1
         commands += [
+            place(left + index * share, left + (index + 0.9) * share, 0.03, top),
+            "unset key; unset xtics; set border 2; set style fill solid",
+            "unset ytics" if index else "set ytics scale 0",
             data("bars", rows), f'set title "{heading}"',
             f"plot [0:{width}] [{len(rows) - 0.5}:-0.5] "
             "$bars using ($2/2):0:($2/2):(0.33):5:ytic(1) with boxxyerror lc rgb variable, "
             "$bars using 2:0:3:4 with xerrorbars pointtype -1 lc 'black', "
-            "$bars using 4:0:6 with labels left offset 0.6,0",
-            "unset ytics"]
-    draw(path, 320, commands)
+            "$bars using 4:0:6 with labels left offset 0.6,0"]
+    return commands
 
 
-def latencies(path, title, lines):
-    """Each line is a list of seconds since the start of the cleanup, and milliseconds."""
-    commands = [f'set title "{title}"', "set border 3; set grid ytics; set logscale y",
-                "set key below", 'set xlabel "seconds since the start of the nightly cleanup"',
+def costs(path, title, panels):
+    draw(path, title, 320, bars(panels, 0.78, lambda name: BLUE if "inboxd" in name else GREY))
+
+
+def night(path, title, lines, panels):
+    """Latencies above bars. A line has seconds since the start of the cleanup, and milliseconds."""
+    colours = dict(zip(lines, cycle([BLUE, ORANGE, GREY])))
+    commands = [place(0.09, 0.98, 0.47, 0.91), "set border 3; set grid ytics; set yrange [0:]",
+                'set xlabel "seconds since the start of the nightly cleanup"',
                 'set ylabel "p99 latency, ms"',
                 "set arrow from 0, graph 0 to 0, graph 1 nohead dashtype 2"]
-    others, drawn = cycle([ORANGE, GREY]), []
+    drawn = []
     for index, (name, points) in enumerate(lines.items()):
         commands.append(data(f"line{index}", points))
-        colour = BLUE if "inboxd" in name else next(others)
-        drawn.append(f'$line{index} with lines linewidth 2 lc rgb {colour} title "{name}"')
-    draw(path, 380, [*commands, "plot " + ", ".join(drawn)])
+        drawn.append(f'$line{index} with lines linewidth 2 lc rgb {colours[name]} title "{name}"')
+    commands.append("plot " + ", ".join(drawn))
+    draw(path, title, 500, commands + bars(panels, 0.25, colours.get))

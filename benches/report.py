@@ -70,10 +70,10 @@ def render_days(results, folder):
             name: per_thousand(period, *counters, scale=scale)
             for period, name in enumerate(periods)})
 
-    plots.bars(folder / "costs.svg",
-               "Pages read and written for 1,000 messages, by memory and checkpoints",
-               {name: values(per_thousand(period, "read", "written"))
-                for period, name in enumerate(periods)})
+    plots.costs(folder / "costs.svg",
+                "Pages read and written for 1,000 messages, by memory and checkpoints",
+                {name: values(per_thousand(period, "read", "written"))
+                 for period, name in enumerate(periods)})
     sections = [
         by_period("Pages read and written", "read", "written"),
         by_period("Pages read", "read"),
