@@ -177,7 +177,7 @@ async fn database_for(server: &Server, language: &str, snippet: &str) -> Databas
                  create table processed_events (event_id text primary key)",
             )
             .await;
-    } else if ["sh", "sql", "toml"].contains(&language)
+    } else if ["sh", "console", "sql", "toml"].contains(&language)
         && !["create table inbox", "inboxd init"]
             .iter()
             .any(|own| snippet.contains(own))
@@ -196,13 +196,8 @@ fn runner(language: &str, snippet: String) -> (&'static str, String) {
     match language {
         "sh" => ("bash -euo pipefail", format!("{SERVE}{snippet}")),
         "console" => {
-            let request =
-                snippet.lines().next().unwrap()[2..].replace("127.0.0.1:8087", "$ADDRESS");
-            let script = format!(
-                "inboxd init; setpriv --pdeathsig=KILL inboxd serve &
-                 ADDRESS=$INBOXD_HTTP__LISTEN; {request} --retry 30 --retry-connrefused; kill $!"
-            );
-            ("bash -euo pipefail", script)
+            let command = snippet.lines().next().unwrap()[2..].to_owned();
+            ("bash -euo pipefail", command)
         }
         "rust" => ("cat", snippet), // a documentation test compiles it
         "text" => ("cat", snippet), // it is output, and not a command

@@ -11,7 +11,7 @@ use crate::service::{
     postgres::{Session, Sql, scan_limit, sql},
 };
 
-/// For the estimate. It is a tenth of what docs/performance.md has measured, for a busy server.
+/// For the estimate. It is a tenth of what docs/benchmarks.md has measured, for a busy server.
 const ROWS_PER_SECOND: i64 = 5_000;
 
 /// The rows that are in other days than the one that becomes the ordinary table.
