@@ -120,7 +120,7 @@ pub(crate) fn store_policy(inbox: &Inbox) -> Option<Step> {
             "a column of the message key was renamed".into()
         }
         Some(old) if old.logins != inbox.stored.logins => {
-            "the login role that inboxd has recorded for a consumer role has changed".into()
+            "record the login role of each consumer role".into()
         }
         Some(old) if old.removed_until != inbox.stored.removed_until => {
             "record which partitions were removed, so that they are not created again".into()
@@ -184,7 +184,7 @@ mod tests {
             facts.change_policy(|stored| stored.key = vec![id("old")])
                 => "a column of the message key was renamed";
             facts.role("billing").name = id("invoices") =>
-                "the login role that inboxd has recorded for a consumer role has changed";
+                "record the login role of each consumer role";
             facts.change_policy(|stored| stored.version -= 1)
                 => "the policy was stored by an earlier version of inboxd";
             facts.table.policy_comment = Some(reformatted)
