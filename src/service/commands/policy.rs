@@ -16,6 +16,10 @@ const LOOSENED: &str = "This policy keeps less data than the previous one. To gi
     again for the affected partitions.\nRun `inboxd status` to see which data will be lost and \
     when, and how to revert the change.";
 
+const LOOSENED_WITHOUT_DELAY: &str = "This policy keeps less data than the previous one, and has \
+    no removal delay. The next maintenance run can remove the affected partitions.\nIf you did not \
+    intend this, run `inboxd pause` now, and then revert the change.";
+
 /// The policy of one inbox, after the command.
 #[derive(Debug, Serialize)]
 pub(crate) struct InboxPolicy {
@@ -51,7 +55,9 @@ impl InboxPolicy {
     /// What the operator has to know about this policy. A warning's second line says what to do.
     pub(crate) fn warnings(&self) -> Vec<String> {
         let mut warnings = Vec::new();
-        if self.is_loosened {
+        if self.is_loosened && self.policy.removal_delay.is_zero() {
+            warnings.push(LOOSENED_WITHOUT_DELAY.into());
+        } else if self.is_loosened {
             warnings.push(LOOSENED.into());
         }
         warnings.extend(self.pending_change.as_deref().map(override_warning));

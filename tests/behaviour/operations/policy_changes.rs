@@ -46,6 +46,18 @@ async fn with_several_inboxes_a_change_needs_a_name_or_all() {
 }
 
 #[tokio::test]
+async fn a_shorter_retention_promises_time_to_revert_only_with_a_removal_delay() {
+    let scenario = Scenario::inbox().await;
+    let text = scenario.ok(&["policy", "--retention=5d"]).await.stdout;
+    assert!(text.contains("To give you time"), "{text}");
+
+    let arguments = ["policy", "--retention=2d", "--removal-delay=0s"];
+    let text = scenario.ok(&arguments).await.stdout;
+    assert!(!text.contains("To give you time"), "{text}");
+    assert!(text.contains("`inboxd pause`"), "{text}");
+}
+
+#[tokio::test]
 async fn the_command_warns_of_a_file_or_a_variable_that_will_override_it() {
     let scenario = Scenario::inbox().await;
     let change = || scenario.inboxd(&["policy", "--retention=20d"]);
