@@ -60,7 +60,7 @@ def stolen_seconds():
 
 
 def figures_of(messages, phase):
-    """Of the messages that ended in a phase. A latency counts from when the message was due."""
+    """Summarises the messages that ended in a phase. A latency counts from when one was due."""
     start, seconds = phase["started"], phase["seconds"]
     count = max(round(seconds / TIMELINE_SECONDS), 1)
     periods = defaultdict(list)
@@ -218,11 +218,16 @@ class LoadedTable:
         The first messages do not count. Their connections are new, and no checkpoint has to write
         their pages yet.
         """
-        phases = []
+        phases, warm_up = [], self.pause(0.5)
+
+        def run_actions():
+            warm_up()
+            for action in actions:
+                phases.append(self.watch(action))
+
         with self.disk.limited():
-            sent = self.with_consumers(
-                lambda: phases.extend(map(self.watch, [self.pause(0.5), *actions])), *limits)
-        return [phase | figures_of(sent["messages"], phase) for phase in phases[1:]]
+            sent = self.with_consumers(run_actions, *limits)
+        return [phase | figures_of(sent["messages"], phase) for phase in phases]
 
     def at_fixed_rate(self, *actions):
         return self.on_limited_disk(actions, f"--rate={self.options.rate}")
@@ -333,8 +338,8 @@ def draw_night(path, title, nights):
     drawn = {name: runs for name, runs in nights.items() if name.startswith(compared)} or nights
     lines = {name: sorted(runs, key=lambda run: run["p99_ms"])[len(runs) // 2]["timeline"]
              for name, runs in drawn.items()}
-    headings = {"highest_rate": "highest rate, messages/s", "day_busy": "disk's load by day, %",
-                "seconds": "nightly cleanup, s"}
+    headings = {"highest_rate": "highest rate, messages/s",
+                "day_busy": "disk utilisation by day, %", "seconds": "nightly cleanup, s"}
     plots.night(path, title, lines, {
         heading: {name: [run[what] for run in runs] for name, runs in drawn.items()}
         for what, heading in headings.items()})

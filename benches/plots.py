@@ -41,9 +41,9 @@ def bars(panels, top, colour_of):
             "unset ytics" if index else "set ytics scale 0",
             data("bars", rows), f'set title "{heading}"',
             f"plot [0:{width}] [{len(rows) - 0.5}:-0.5] "
-            "$bars using ($2/2):0:($2/2):(0.33):5:ytic(1) with boxxyerror lc rgb variable, "
-            "$bars using 2:0:3:4 with xerrorbars pointtype -1 lc 'black', "
-            "$bars using 4:0:6 with labels left offset 0.6,0"]
+            "$bars using ($2/2):0:($2/2):(0.33):5:ytic(1) notitle with boxxyerror lc rgb variable, "
+            "$bars using 2:0:3:4 notitle with xerrorbars pointtype -1 lc 'black', "
+            "$bars using 4:0:6 notitle with labels left offset 0.6,0"]
     return commands
 
 
@@ -56,7 +56,7 @@ def night(path, title, lines, panels):
     colours = dict(zip(lines, cycle([BLUE, ORANGE, GREY])))
     commands = [place(0.09, 0.98, 0.47, 0.91), "set border 3; set grid ytics; set yrange [0:]",
                 'set xlabel "seconds since the start of the nightly cleanup"',
-                'set ylabel "p99 latency, ms"',
+                'set ylabel "p99 latency, ms"', 'set key title "table, shared_buffers"',
                 "set arrow from 0, graph 0 to 0, graph 1 nohead dashtype 2"]
     drawn = []
     for index, (name, points) in enumerate(lines.items()):
