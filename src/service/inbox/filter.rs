@@ -24,11 +24,11 @@ use crate::service::format::count;
 const SEGMENTS_PER_RETENTION: i64 = 8;
 
 /// A step adds no further segment beyond this many messages, or this much of partitions. At
-/// 125 MB/s, it then reads for two minutes at most, and writes 3.5 GB of temporary files.
+/// 125 MB/s, it then reads for two minutes at most, and writes 3.6 GB of temporary files.
 const MAX_STEP_MESSAGES: i64 = 128_000_000;
 const MAX_STEP_BYTES: u64 = 16_000_000_000;
 
-/// A step's sort spills 26 bytes for each message. The rest is a margin for a wrong estimate.
+/// A step's sort spills 28 bytes for each message. The rest is a margin for a wrong estimate.
 const TEMP_BYTES_PER_MESSAGE: i64 = 64;
 
 /// The description of a filter table. It is part of the guard's state.
