@@ -11,15 +11,6 @@ use crate::service::{
     run::Context,
 };
 
-const LOOSENED: &str = "This policy keeps less data than the previous one. To give you time to \
-    revert the change, the removal delay (the time for which expired partitions are kept) starts \
-    again for the affected partitions.\nRun `inboxd status` to see which data will be lost and \
-    when, and how to revert the change.";
-
-const LOOSENED_WITHOUT_DELAY: &str = "This policy keeps less data than the previous one, and has \
-    no removal delay. The next maintenance run can remove the affected partitions.\nIf you did not \
-    intend this, run `inboxd pause` now, and then revert the change.";
-
 /// The policy of one inbox, after the command.
 #[derive(Debug, Serialize)]
 pub(crate) struct InboxPolicy {
@@ -55,14 +46,23 @@ impl InboxPolicy {
     /// What the operator has to know about this policy. A warning's second line says what to do.
     pub(crate) fn warnings(&self) -> Vec<String> {
         let mut warnings = Vec::new();
-        if self.is_loosened && self.policy.removal_delay.is_zero() {
-            warnings.push(LOOSENED_WITHOUT_DELAY.into());
-        } else if self.is_loosened {
-            warnings.push(LOOSENED.into());
+        if self.is_loosened {
+            warnings.push(loosening_warning(&self.policy));
         }
         warnings.extend(self.pending_change.as_deref().map(override_warning));
         warnings
     }
+}
+
+/// The warning that this policy keeps less data than the one that it has replaced.
+fn loosening_warning(policy: &Policy) -> String {
+    format!(
+        "This policy keeps less data than the previous one. The affected partitions can be removed \
+         after the removal delay of {}.\n\
+         Run `inboxd status` to see which data will be lost, and how to revert the change. If you \
+         need more time, run `inboxd pause --for 1h` first.",
+        format::duration(policy.removal_delay)
+    )
 }
 
 /// The warning that the configuration will make this change to the stored policy.

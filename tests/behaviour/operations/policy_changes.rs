@@ -46,15 +46,18 @@ async fn with_several_inboxes_a_change_needs_a_name_or_all() {
 }
 
 #[tokio::test]
-async fn a_shorter_retention_promises_time_to_revert_only_with_a_removal_delay() {
+async fn the_warning_about_a_shorter_retention_names_the_delay_that_now_applies() {
     let scenario = Scenario::inbox().await;
-    let text = scenario.ok(&["policy", "--retention=5d"]).await.stdout;
-    assert!(text.contains("To give you time"), "{text}");
-
-    let arguments = ["policy", "--retention=2d", "--removal-delay=0s"];
-    let text = scenario.ok(&arguments).await.stdout;
-    assert!(!text.contains("To give you time"), "{text}");
-    assert!(text.contains("`inboxd pause`"), "{text}");
+    for (retention, delay, expected) in [
+        ("--retention=5d", "--removal-delay=2d", "delay of 2 days"),
+        ("--retention=4d", "--removal-delay=1s", "delay of 1 second"),
+        ("--retention=3d", "--removal-delay=0s", "delay of 0 seconds"),
+    ] {
+        let text = scenario.ok(&["policy", retention, delay]).await.stdout;
+        assert!(text.contains(expected), "{text}");
+        assert!(text.contains("`inboxd pause --for 1h`"), "{text}");
+    }
+    scenario.ok(&["pause", "--for", "1h"]).await;
 }
 
 #[tokio::test]
