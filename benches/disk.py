@@ -218,7 +218,8 @@ class LoadedTable:
         The first messages do not count. Their connections are new, and no checkpoint has to write
         their pages yet.
         """
-        phases, warm_up = [], self.pause(0.5)
+        warm_up = self.pause(0.5)
+        phases = []
 
         def run_actions():
             warm_up()

@@ -29,7 +29,9 @@ def place(left, right, bottom, top):
 
 def bars(panels, top, colour_of):
     """Panels side by side. Each maps the same names to the values of all runs."""
-    commands, left, share = [], 0.25, 0.75 / len(panels)
+    left = 0.25  # the room for the names
+    share = (1 - left) / len(panels)
+    commands = []
     for index, (heading, runs) in enumerate(panels.items()):
         rows = [(f'"{name}"', median(values), min(values), max(values),
                  int(colour_of(name), 16), f'"{number(median(values))}"')
