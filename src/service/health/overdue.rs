@@ -63,7 +63,9 @@ fn explains(kind: ProblemKind, partition: &Partition) -> bool {
         // These keep a run from closing partitions.
         ProblemKind::Filter | ProblemKind::Guard => partition.retained_from.is_none(),
         // No run has taken place lately. Only a run could record how often that is to be expected.
-        ProblemKind::MissingPartition => partition.expiry.is_none_or(|expiry| expiry.was_held),
+        ProblemKind::MissingPartition => {
+            partition.expiry.is_none_or(|expiry| expiry.is_interrupted)
+        }
         _ => false,
     }
 }

@@ -41,6 +41,8 @@ enum Event {
     Change(Settings),
     /// The process gets settings that it does not store, as after a restore.
     Configure(Settings),
+    /// The process starts with these settings, and stores them.
+    Restart(Settings),
     /// Holds the oldest partition for some ticks.
     Hold(u32),
     /// Pauses maintenance for some ticks.
@@ -78,7 +80,7 @@ struct Life {
     /// When its removal delay last had to start again.
     restarted_at: Option<Time>,
     is_held: bool,
-    /// The first run of those that have found it expired without a break.
+    /// The first run of those that have found it expired by the stored policy, without a break.
     watched_since: Option<Time>,
     releases: Vec<Time>,
 }
@@ -108,6 +110,13 @@ impl Oracle {
         self.policy.removal_delay.max(configured)
     }
 
+    /// Whether the process removes nothing, because its `keep_while` is not the stored one.
+    fn has_other_condition(&self) -> bool {
+        let configured = self.configured.keep_while.as_ref();
+        configured.is_some_and(|text| !text.is_empty())
+            && configured != self.policy.keep_while.as_ref()
+    }
+
     fn note_change(&mut self, settings: &Settings, now: Time) {
         let new = settings.apply_to(&self.policy);
         let old = std::mem::replace(&mut self.policy, new.clone());
@@ -128,14 +137,17 @@ impl Oracle {
 
     fn note_run(&mut self, now: Time) {
         self.runs.push(now);
-        let retention = self.retention();
+        let (retention, has_other_condition) = (self.retention(), self.has_other_condition());
         for (end, life) in &mut self.partitions {
             if *end <= now {
                 life.closed_at.get_or_insert(now);
             }
-            let has_expired = life.closed_at.is_some_and(|at| at + retention <= now);
-            let first_look = (!life.is_held).then_some(now);
-            life.watched_since = life.watched_since.or(first_look).filter(|_| has_expired);
+            let has_outlived = |period| life.closed_at.is_some_and(|at| at + period <= now);
+            if has_other_condition || !has_outlived(retention) {
+                life.restarted_at = Some(now);
+            }
+            let has_expired = has_outlived(self.policy.retention.unwrap());
+            life.watched_since = life.watched_since.or(Some(now)).filter(|_| has_expired);
         }
     }
 
@@ -145,6 +157,7 @@ impl Oracle {
         let expired_at = life.closed_at.expect("removed while open") + self.retention();
         let delay_from = expired_at.max(life.restarted_at.unwrap_or(expired_at));
         assert!(!life.is_held, "{end} was removed during a hold");
+        assert!(!self.has_other_condition(), "{end} may have open work");
         assert!(delay_from + self.delay() <= now, "{end} went early: {now}");
 
         let choices = [Some(self.policy.on_expiry), self.configured.on_expiry];
@@ -307,6 +320,10 @@ impl World {
                 self.inbox().configured = Safeguards::of_settings(settings);
                 self.oracle.configured = settings.clone();
             }
+            Event::Restart(settings) => {
+                self.apply(&Event::Configure(settings.clone()));
+                self.apply(&Event::Change(settings.clone()));
+            }
             Event::Hold(ticks) if self.hold.is_none() => {
                 if let Some(&end) = self.oracle.partitions.keys().next() {
                     self.hold = Some((end, now + *ticks * TICK));
@@ -420,16 +437,10 @@ fn command() -> impl Strategy<Value = Event> {
 }
 
 fn disturbance() -> impl Strategy<Value = Disturbance> {
-    // A configured `keep_while` that differs would stop all removals, and end the test's effect.
-    let configure = |settings| {
-        Event::Configure(Settings {
-            keep_while: None,
-            ..settings
-        })
-    };
     let event = prop_oneof![
         10 => command(),
-        1 => settings().prop_map(configure),
+        1 => settings().prop_map(Event::Configure),
+        3 => settings().prop_map(Event::Restart),
         2 => (1..30_u32).prop_map(Event::Downtime),
         2 => Just(Event::MissSchedule),
         1 => Just(Event::ManualRun),
@@ -445,7 +456,7 @@ fn disturbance() -> impl Strategy<Value = Disturbance> {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { cases: cases(48), ..ProptestConfig::default() })]
+    #![proptest_config(ProptestConfig::with_cases(48))]
 
     #[test]
     fn nothing_is_removed_that_should_stay_and_no_partition_stays_overdue_in_silence(
@@ -459,8 +470,12 @@ proptest! {
             let problems = world.live(tick, &disturbances);
             let is_paused = world.evidence.observation.pause.is_some();
             if !is_paused && world.oracle.has_overdue_partition(world.interval(), world.now()) {
-                // A missing partition means that no runs take place, and says so.
-                let reports = [ProblemKind::OverduePartition, ProblemKind::MissingPartition];
+                let reports: &[_] = if world.oracle.has_other_condition() {
+                    &[ProblemKind::PolicyMismatch]
+                } else {
+                    // A missing partition means that no runs take place, and says so.
+                    &[ProblemKind::OverduePartition, ProblemKind::MissingPartition]
+                };
                 let is_reported = reports.iter().any(|kind| problems.contains(kind));
                 prop_assert!(is_reported, "only {problems:?} at tick {tick}");
             }
@@ -469,7 +484,7 @@ proptest! {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { cases: cases(16), ..ProptestConfig::default() })]
+    #![proptest_config(ProptestConfig::with_cases(16))]
 
     #[test]
     fn a_single_command_makes_no_partition_overdue(
@@ -486,12 +501,6 @@ proptest! {
             prop_assert!(!problems.contains(&ProblemKind::OverduePartition), "at tick {tick}");
         }
     }
-}
-
-/// The number of random cases, unless the variable `PROPTEST_CASES` sets another.
-fn cases(default: u32) -> u32 {
-    let configured = std::env::var("PROPTEST_CASES");
-    configured.map_or(default, |cases| cases.parse().unwrap())
 }
 
 #[test]
@@ -548,4 +557,25 @@ fn a_delay_that_is_restarted_every_day_ends_in_a_warning() {
     let mut world = World::new(&retention(2), PartitionBy::InboxDay, Schedule::Service(1));
     let problems = (0..20).map(|tick| world.live(tick, &deployments)).last();
     assert_eq!(problems.unwrap(), [ProblemKind::OverduePartition]);
+}
+
+#[test]
+fn a_daily_job_with_another_keep_while_than_the_service_ends_in_a_warning() {
+    let keep_while = |condition: &str| Settings {
+        keep_while: Some(condition.into()),
+        ..Settings::default()
+    };
+    let job_and_service = [Disturbance {
+        events: vec![
+            Event::Change(keep_while("failed")),
+            Event::Restart(keep_while("open")),
+        ],
+        start: 0,
+        period: Some(1),
+    }];
+    let mut world = World::new(&retention(2), PartitionBy::InboxDay, Schedule::Service(1));
+    let problems = (0..20)
+        .map(|tick| world.live(tick, &job_and_service))
+        .last();
+    assert!(problems.unwrap().contains(&ProblemKind::OverduePartition));
 }

@@ -141,7 +141,8 @@ impl Inbox {
         let former = RemovalRules::of_stored(&self.stored);
         // The new restart replaces the last one, so it must include what no run has applied yet.
         let awaits_restart = |day: &Partition| {
-            day.expiry.is_some_and(|expiry| !expiry.was_held) && former.counted(day, now).is_none()
+            day.expiry.is_some_and(|expiry| !expiry.is_interrupted)
+                && former.counted(day, now).is_none()
         };
         let spared = self
             .partitions

@@ -17,7 +17,8 @@ pub(crate) struct Partition {
     pub(crate) stage: Stage,
     /// inboxd's table comment, parsed. A partition without it is never removed.
     pub(crate) marker: Option<PartitionMarker>,
-    /// How long the partition has been expired. `None` unless the last run found it expired.
+    /// How long the partition has been expired. `None` unless the last run found it expired by
+    /// the stored policy.
     pub(crate) expiry: Option<Expiry>,
     pub(crate) comment: Option<String>,
     pub(crate) oid: u32,
@@ -49,9 +50,10 @@ pub(crate) struct Expiry {
     #[serde(with = "crate::service::duration")]
     pub(crate) lasted: Duration,
     pub(crate) last_seen: DateTime<Utc>,
-    /// Whether the partition has had a hold since `last_seen`, so that `lasted` no longer counts.
-    #[serde(default)]
-    pub(crate) was_held: bool,
+    /// Whether a hold or the configuration of a process has kept the partition, so that `lasted`
+    /// no longer counts.
+    #[serde(default, rename = "was_held")]
+    pub(crate) is_interrupted: bool,
     #[serde(default)]
     pub(crate) allowance: Allowance,
 }
@@ -76,8 +78,16 @@ impl Expiry {
         Self {
             lasted,
             last_seen,
-            was_held: false,
+            is_interrupted: false,
             allowance: Allowance::default(),
+        }
+    }
+
+    /// The record of a partition whose removal delay has to start again.
+    pub(crate) fn interrupted(at: DateTime<Utc>) -> Self {
+        Self {
+            is_interrupted: true,
+            ..Self::new(Duration::ZERO, at)
         }
     }
 }

@@ -15,7 +15,7 @@ use crate::service::duration;
 #[derive(Debug, Clone, Default, PartialEq, Eq, Deserialize, Serialize)]
 #[serde(default)]
 pub(crate) struct Safeguards {
-    /// The stored name is that of version 0.5.
+    /// Existing inboxes have stored this value as `from`.
     #[serde(rename = "from", with = "duration")]
     pub(crate) retention: Option<Duration>,
     #[serde(with = "duration", skip_serializing_if = "Option::is_none")]
@@ -93,6 +93,8 @@ impl Safeguards {
 pub(crate) struct RemovalRules {
     /// `None` if nothing expires.
     pub(crate) retention: Option<Duration>,
+    /// The retention of the stored policy alone, which is the same for all processes.
+    stored_retention: Option<Duration>,
     pub(crate) delay: Duration,
     pub(crate) on_expiry: OnExpiry,
     /// When one of the stored [`Safeguards`] was last changed.
@@ -118,9 +120,10 @@ impl RemovalRules {
         let restarted_at = loosening.map(|loosening| loosening.at);
         Self {
             retention,
+            stored_retention: policy.retention,
             delay: more.removal_delay.unwrap_or(policy.removal_delay),
             on_expiry: more.on_expiry.unwrap_or(policy.on_expiry),
-            // Version 0.6 recorded only the changes that restart the delay.
+            // A stored policy may have recorded only the change that restarted the delay.
             changed_at: stored.changed_at.or(restarted_at),
             restarted_at,
             spared_until: loosening.and_then(|loosening| loosening.spared_until),
@@ -137,6 +140,17 @@ impl RemovalRules {
         Some(partition.retained_from? + self.retention?)
     }
 
+    /// Since when the stored policy has let a partition go, even if this process still keeps it.
+    /// No removal may depend on this.
+    pub(crate) fn expired_by_policy_at(
+        &self,
+        partition: &Partition,
+        now: DateTime<Utc>,
+    ) -> Option<DateTime<Utc>> {
+        let at = partition.retained_from? + self.stored_retention?;
+        (at <= now).then_some(at)
+    }
+
     pub(crate) fn has_expired(&self, partition: &Partition, now: DateTime<Utc>) -> bool {
         self.expires_at(partition).is_some_and(|end| end <= now)
     }
@@ -148,9 +162,9 @@ impl RemovalRules {
     }
 
     /// What earlier runs have counted towards a partition's removal delay. `None` if they have
-    /// counted nothing, or if a hold or a change of the policy has restarted the delay since.
+    /// counted nothing, or if the delay has been interrupted or restarted since.
     pub(crate) fn counted(&self, partition: &Partition, now: DateTime<Utc>) -> Option<Expiry> {
-        let expiry = partition.expiry.filter(|expiry| !expiry.was_held)?;
+        let expiry = partition.expiry.filter(|expiry| !expiry.is_interrupted)?;
         // A restart that a wrong clock has dated in the future must not stop removals until then.
         let restart = self
             .restarted_at

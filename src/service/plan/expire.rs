@@ -1,4 +1,5 @@
-//! Decides when a partition has expired, and when it may be removed.
+//! Counts the removal delay of expired partitions, and plans their removal. [`RemovalRules`]
+//! decides when a partition has expired.
 
 use std::time::Duration;
 

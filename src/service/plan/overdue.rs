@@ -15,8 +15,8 @@ const GRACE: Duration = Duration::from_hours(3 * 24);
 
 /// The time after which a partition is overdue, or `None` if it is meant to stay.
 ///
-/// 1. A partition is meant to stay if it is held, or maintenance is paused, or inboxd does not
-///    manage it, or somebody has detached it by hand.
+/// 1. A partition is meant to stay if it is unexpired or held, or maintenance is paused, or inboxd
+///    does not manage it, or somebody has detached it by hand.
 /// 2. The time counts from its expiry. If it was never closed, its retention counts from the end of
 ///    its range.
 /// 3. The first release, the first resume and the first change of the policy after the expiry each
@@ -33,8 +33,9 @@ pub(crate) fn overdue_at(
         return None;
     }
 
-    let expires_at = rules.expires_at(&partition.as_if_closed())?;
-    let allowance = current_allowance(partition, expires_at, rules, conditions);
+    let partition = partition.as_if_closed();
+    let expires_at = rules.expires_at(&partition)?;
+    let allowance = current_allowance(&partition, rules, conditions)?;
     let fresh_starts = [
         allowance.released_at,
         allowance.resumed_at,
@@ -60,34 +61,31 @@ fn time_for_runs(delay: Duration, interval: Duration) -> Duration {
     first_and_last_run.saturating_add(delay.max(interval))
 }
 
-/// The recorded allowance, completed with what has happened since the last run.
+/// The recorded allowance, completed with what has happened since the last run. A partition has
+/// one for as long as the stored policy says that it has expired, whatever else keeps it.
 fn current_allowance(
     partition: &Partition,
-    expires_at: DateTime<Utc>,
     rules: RemovalRules,
     conditions: Conditions,
-) -> Allowance {
-    let recorded = recorded_allowance(partition);
-    let is_since_expiry = |at: &DateTime<Utc>| (expires_at..=conditions.now).contains(at);
+) -> Option<Allowance> {
+    let expired_at = rules.expired_by_policy_at(partition, conditions.now)?;
+    let recorded = partition.expiry.map(|expiry| expiry.allowance);
+    let recorded = recorded.unwrap_or_default();
+    let is_since_expiry = |at: &DateTime<Utc>| (expired_at..=conditions.now).contains(at);
     let first = |recorded: Option<DateTime<Utc>>, latest: Option<DateTime<Utc>>| {
         recorded.into_iter().chain(latest).find(is_since_expiry)
     };
-    Allowance {
+    Some(Allowance {
         released_at: recorded.released_at.filter(is_since_expiry),
         resumed_at: first(recorded.resumed_at, conditions.resumed_at),
         changed_at: first(recorded.changed_at, rules.changed_at),
         run_interval: conditions
             .schedule_interval
             .unwrap_or(recorded.run_interval),
-    }
+    })
 }
 
-fn recorded_allowance(partition: &Partition) -> Allowance {
-    let recorded = partition.expiry.map(|expiry| expiry.allowance);
-    recorded.unwrap_or_default()
-}
-
-/// What a run records about a partition's expiry. `None` if it has not expired.
+/// What a run records about a partition's expiry. `None` if the stored policy still keeps it.
 ///
 /// The service records the interval of its schedule. `inboxd run` cannot know how often it is
 /// started, so it takes the longest interval that it has seen since the partition expired.
@@ -97,16 +95,13 @@ pub(crate) fn expiry_after_run(
     conditions: Conditions,
     since_last_run: Duration,
 ) -> Option<Expiry> {
-    if partition.is_held() && rules.has_expired(partition, conditions.now) {
-        return expiry_after_hold(partition, rules, None);
-    }
-
-    let expiry = expiry(partition, rules, conditions.now)?;
-    let expires_at = rules.expires_at(partition)?;
-    let mut allowance = current_allowance(partition, expires_at, rules, conditions);
+    let mut allowance = current_allowance(partition, rules, conditions)?;
     if conditions.schedule_interval.is_none() {
         allowance.run_interval = allowance.run_interval.max(since_last_run);
     }
+
+    let now = conditions.now;
+    let expiry = expiry(partition, rules, now).unwrap_or(Expiry::interrupted(now));
     Some(Expiry {
         allowance,
         ..expiry
@@ -120,10 +115,9 @@ pub(crate) fn expiry_after_hold(
     rules: RemovalRules,
     released_at: Option<DateTime<Utc>>,
 ) -> Option<Expiry> {
-    let released_at = released_at.filter(|at| rules.has_expired(partition, *at));
-    let unseen = released_at.map(|at| Expiry::new(Duration::ZERO, at));
-    let mut expiry = partition.expiry.or(unseen)?;
-    expiry.was_held = true;
+    let released_at = released_at.filter(|at| rules.expired_by_policy_at(partition, *at).is_some());
+    let mut expiry = partition.expiry.or(released_at.map(Expiry::interrupted))?;
+    expiry.is_interrupted = true;
     expiry.allowance.released_at = expiry.allowance.released_at.or(released_at);
     Some(expiry)
 }
@@ -228,9 +222,33 @@ mod tests {
     }
 
     #[test]
-    fn the_expiry_that_version_0_6_has_recorded_still_counts() {
-        let old = r#"{"lasted":"3h","last_seen":"2026-12-22T10:00:00Z"}"#;
-        let expiry: Expiry = serde_json::from_str(old).unwrap();
-        assert_eq!(expiry, Expiry::new(3 * HOUR, at(22, 10)));
+    fn a_run_during_a_hold_records_the_first_resume_or_change() {
+        for excuse in [resume, change_policy] {
+            let mut facts = Facts::guarded();
+            let without_hold = facts.day(18).comment.clone();
+            facts.hold(18);
+            for number in [24, 25] {
+                excuse(&mut facts, at(number, 0));
+                run(&mut facts, at(number, 1), Duration::ZERO);
+            }
+            facts.day(18).comment = without_hold;
+            assert_eq!(overdue(&facts), Some(at(28, 0)));
+        }
+    }
+
+    #[test]
+    fn a_run_that_is_configured_to_keep_more_restarts_the_delay_but_not_the_allowance() {
+        let mut facts = Facts::guarded();
+        change_policy(&mut facts, at(23, 0));
+        run(&mut facts, at(23, 1), Duration::ZERO);
+
+        facts.configure_retention(30);
+        run(&mut facts, at(24, 1), Duration::ZERO);
+        facts.configure_retention(3);
+        change_policy(&mut facts, at(25, 0));
+        run(&mut facts, at(25, 1), Duration::ZERO);
+
+        assert_eq!(facts.row(18).expiry.unwrap().lasted, Duration::ZERO);
+        assert_eq!(overdue(&facts), Some(at(27, 0)));
     }
 }
