@@ -4,7 +4,7 @@
 //! The number of a case is its seed. With more cases, or with other ones:
 //!
 //! ```sh
-//! TABLES=300 FIRST_TABLE=0 cargo test --test behaviour undo_twin -- \
+//! TABLES=300 PROPTEST_RNG_SEED=1000 cargo test --test behaviour undo_twin -- \
 //!     --include-ignored --nocapture
 //! ```
 
@@ -127,9 +127,8 @@ const SURROUNDINGS: &str = "create table topics (name text primary key);
 #[tokio::test]
 #[ignore = "slow"]
 async fn a_generated_table_comes_back_like_its_ordinary_twin_or_the_undo_names_the_difference() {
-    let number = |name, default| std::env::var(name).map_or(default, |text| text.parse().unwrap());
-    let first: u64 = number("FIRST_TABLE", 0);
-    let count = number("TABLES", 5);
+    let first = crate::support::seed();
+    let count: u64 = std::env::var("TABLES").map_or(5, |text| text.parse().unwrap());
     let scenario = Scenario::empty().await;
     scenario.admin.execute("create role orders").await;
 

@@ -11,6 +11,7 @@ use sqlx::{AssertSqlSafe, Either, PgConnection, Row};
 use crate::support::{
     consumer::{ISOLATION_LEVELS, code},
     scenario::{Scenario, message_id},
+    seed,
 };
 
 /// Two databases that get the same statements. Only the tables of the first are adopted.
@@ -307,13 +308,10 @@ impl GeneratedTable {
     }
 }
 
-/// `SEED=…` repeats a run.
 #[tokio::test]
 #[ignore = "slow"]
 async fn generated_tables_answer_as_ordinary_ones() {
-    let seed = std::env::var("SEED").map_or_else(|_| rand::random(), |seed| seed.parse().unwrap());
-    eprintln!("seed {seed}");
-    let mut random = StdRng::seed_from_u64(seed);
+    let mut random = StdRng::seed_from_u64(seed());
     let mut twins = Twins::new().await;
     twins.compare("read committed", TYPES).await.unwrap();
     let tables =

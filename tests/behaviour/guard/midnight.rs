@@ -14,7 +14,7 @@ use tokio::task::JoinSet;
 use uuid::Uuid;
 
 use crate::support::consumer::{ISOLATION_LEVELS, Style, code, create_work, process};
-use crate::support::{Database, Server, eventually, inboxd};
+use crate::support::{Database, Server, eventually, inboxd, seed};
 
 const MESSAGES: usize = 3_000;
 const CONSUMERS: u64 = 8;
@@ -30,8 +30,7 @@ type Queue = Arc<Mutex<VecDeque<Uuid>>>;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn messages_delivered_three_times_across_midnight_are_processed_once() {
-    let seed = rand::random();
-    eprintln!("seed {seed}");
+    let seed = seed();
     let mut random = StdRng::seed_from_u64(seed);
     let server = Server::start(&[]);
     let new_year = Utc.with_ymd_and_hms(2028, 1, 1, 0, 0, 0).unwrap();

@@ -53,6 +53,11 @@ pub(crate) async fn eventually<T>(what: &str, mut attempt: impl AsyncFnMut() -> 
     }
 }
 
+/// The seed of a test's random cases. `.cargo/config.toml` sets it unless the caller does.
+pub(crate) fn seed() -> u64 {
+    std::env::var("PROPTEST_RNG_SEED").map_or(1, |seed| seed.parse().unwrap())
+}
+
 /// The standard output of a process. Panics with all of its output unless it has succeeded.
 #[track_caller]
 pub(crate) fn succeeded(output: std::process::Output) -> String {
