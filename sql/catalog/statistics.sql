@@ -31,6 +31,12 @@ select
   sum(case
     when root in (table measured) and oid not in (table locked) then pg_total_relation_size(oid)
   end) as bytes,
+  -- Whether a table has rows is judged by its size, because pg_upgrade resets the counters.
+  sum(case
+    when root not in (table measured) or oid in (table locked) then null
+    when pg_relation_size(oid) = 0 then 0
+    else pg_indexes_size(oid)
+  end) as index_bytes,
   -- A crash or a failover resets the live-row counter to 0, so fall back on reltuples then.
   sum(case
     when relkind = 'p' then 0

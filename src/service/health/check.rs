@@ -235,6 +235,7 @@ impl Checker {
 
         Ok(Evidence {
             observation,
+            statistics: self.statistics.clone(),
             // `test_and_judge` fills this in.
             failed_inserts: HashMap::new(),
             blockers,

@@ -9,12 +9,18 @@ use crate::service::{
     format::{count, date, rounded, time},
     inbox::{Day, Inbox, Partition, Stage},
     plan::{Action, Phase, Step, Target, plan},
-    postgres::{RunRecord, StepRecord, ddl::lock_limits, remedy_sql, store::runs::Retry},
+    postgres::{
+        RunRecord, StepRecord, catalog::statistics::StatisticsByTable, ddl::lock_limits,
+        remedy_sql, store::runs::Retry,
+    },
     run::{Observation, command::Command, standbys},
 };
 
 /// A new partition is due each midnight. A run gets this long to create it before a warning.
 const TIME_FOR_NEW_DAY: TimeDelta = TimeDelta::minutes(15);
+
+/// Indexes of up to this size stay in memory, and a run adds them to the filter within a moment.
+const SMALL_INDEXES_BYTES: i64 = 8_000_000;
 
 const LAST_DAY_GROWS: &str = "Inserts continue to work. New messages go into the last partition \
     that accepts inserts, even after that partition's day has ended, so the partition keeps \
@@ -54,7 +60,7 @@ impl<'a> DueSteps<'a> {
 
     /// Returns at most one problem each for partitions, configuration, removals and the filter.
     /// Within each of these groups, the first problem that is found hides the others.
-    pub(super) fn problems(&self) -> Vec<Problem> {
+    pub(super) fn problems(&self, statistics: &StatisticsByTable) -> Vec<Problem> {
         let problems = [
             self.missing_partitions_problem()
                 .or_else(|| self.removed_today_problem())
@@ -64,7 +70,7 @@ impl<'a> DueSteps<'a> {
             self.postponed_removals_problem()
                 .or_else(|| self.blocked_removal_problem())
                 .or_else(|| self.blocked_filter_removal_problem()),
-            self.outdated_filter_problem()
+            self.outdated_filter_problem(statistics)
                 .or_else(|| self.missing_buckets_problem()),
         ];
         problems.into_iter().flatten().collect()
@@ -330,35 +336,87 @@ impl<'a> DueSteps<'a> {
         Some(problem)
     }
 
-    /// Warns if the last run could not close days, which is the step that updates the filter.
-    fn outdated_filter_problem(&self) -> Option<Problem> {
-        if !self.has_failed(Phase::Close) {
+    /// Warns if the last run could not build the filter, or if the filter is far behind.
+    fn outdated_filter_problem(&self, statistics: &StatisticsByTable) -> Option<Problem> {
+        // No build is due while the guard is damaged or an undo is unfinished. Both are reported.
+        self.due_steps(Phase::Close).next()?;
+        let has_failed = self.has_failed(Phase::Close);
+        if !has_failed && (!self.is_filter_far_behind(statistics) || self.reports_missed_runs()) {
             return None;
         }
 
         let summary = "the duplicate filter is out of date";
-        let detail = format!(
+        let problem = Problem::warning(ProblemKind::Filter, summary).detail(format!(
             "The duplicate filter saves most inserts from searching older partitions. While it is \
              out of date, duplicates are still detected, but inserts are slower, because each one \
-             searches {}. Partitions still expire, with one exception: a partition's retention \
-             period starts only when inboxd has stopped inserts into that partition, and an open \
-             transaction can delay that step.",
+             searches {}.",
             count(self.inbox.searched_partitions(), "partition")
-        );
-        let problem = Problem::warning(ProblemKind::Filter, summary).detail(detail);
-        let mut problem = self.with_cause_and_remedy(Phase::Close, problem);
-        // During a pause nothing is retried, so the remedy to resume stays.
-        if let Some(retry) = self.first_retry()
-            && self.observation.pause.is_none()
-        {
-            problem = problem.remedy(format!(
-                "Fix the cause of the error, and then run {}. Otherwise the inboxd service will \
-                 try again at {}.",
-                self.inboxd.with("run"),
+        ));
+        let problem = self.with_cause_and_remedy(Phase::Close, problem);
+        Some(self.explain_outdated_filter(problem))
+    }
+
+    /// Whether the filter lacks at least two past partitions with rows, and they are not small. In
+    /// an ordinary night, it lacks only yesterday's.
+    fn is_filter_far_behind(&self, statistics: &StatisticsByTable) -> bool {
+        let filter = self.inbox.filter();
+        let index_sizes: Vec<i64> = self
+            .inbox
+            .attached()
+            .filter(|day| day.range.ends_by(self.observation.now))
+            .filter(|day| !filter.is_some_and(|filter| filter.covers_all_of(day.range)))
+            .filter_map(|day| statistics.get(&day.oid)?.index_bytes)
+            .filter(|bytes| *bytes > 0)
+            .collect();
+        index_sizes.len() >= 2 && index_sizes.iter().sum::<i64>() > SMALL_INDEXES_BYTES
+    }
+
+    /// Whether the warning about missing partitions already says that no runs take place.
+    fn reports_missed_runs(&self) -> bool {
+        self.observation.pause.is_none()
+            && !self.has_failed(Phase::Provide)
+            && self.missing_partitions_problem().is_some()
+    }
+
+    /// Says what will complete the filter, where the general remedy for a due step falls short.
+    fn explain_outdated_filter(&self, problem: Problem) -> Problem {
+        let run = self.inboxd.with("run");
+        let guard = self.inbox.guard.as_ref();
+        let is_requested = guard.is_some_and(|guard| guard.is_filter_requested);
+        if self.observation.pause.is_some() && !is_requested {
+            return problem.remedy(format!(
+                "Run {}. If the pause must continue, but DDL statements are acceptable, run {} \
+                 instead.",
+                self.inboxd.with("resume"),
+                self.inboxd.with("repair").with_inbox(self.inbox.name())
+            ));
+        }
+
+        if self.has_failed(Phase::Close) {
+            let problem = problem.detail(
+                "Partitions still expire, unless an open transaction has kept inboxd from closing \
+                 them to inserts.",
+            );
+            let Some(retry) = self.first_retry() else {
+                return problem;
+            };
+            return problem.remedy(format!(
+                "Fix the cause of the error, and then run {run}. Otherwise the inboxd service \
+                 will try again at {}.",
                 time(retry.at)
             ));
         }
-        Some(problem)
+
+        problem
+            .detail(
+                "A build of the filter has not finished yet. Several partitions have to be added \
+                 after a repair, a restore, pg_upgrade or a break in maintenance.",
+            )
+            .remedy(format!(
+                "This warning ends when a maintenance run has completed the filter. If no run is \
+                 in progress, run {run}. If the disk is saturated, slowing the consumers down \
+                 shortens the build."
+            ))
     }
 
     /// Warns if many buckets of the filter have overflowed. Only a rebuild brings them back.

@@ -14,7 +14,7 @@ use crate::service::{
     fixtures::{DAY, HOUR, at, retention},
     inbox::*,
     plan::{self, Action, Step},
-    postgres::Pause,
+    postgres::{Pause, catalog::statistics::Statistics},
     run::command::Command,
 };
 
@@ -52,6 +52,8 @@ enum Event {
     /// From now on, the service is down at the times of its schedule.
     MissSchedule,
     ManualRun,
+    /// The guard loses its filter, as after `pg_upgrade`. Its builds take some ticks.
+    LoseFilter(u32),
 }
 
 /// Events that take place in turn: the first at the tick `start`, and another after each `period`.
@@ -93,6 +95,8 @@ struct Oracle {
     partitions: BTreeMap<Time, Life>,
     changes: Vec<Time>,
     resumes: Vec<Time>,
+    /// The filter covers the partitions that end by this time.
+    filtered_until: Option<Time>,
     /// The runs outside a pause.
     runs: Vec<Time>,
     /// Each `inboxd run`, with the time since the run before it.
@@ -164,6 +168,11 @@ impl Oracle {
         assert_eq!(is_dropped, !choices.contains(&Some(OnExpiry::Keep)));
     }
 
+    fn uncovered_past_partitions(&self, now: Time) -> usize {
+        let is_uncovered = |end: &&Time| **end <= now && Some(**end) > self.filtered_until;
+        self.partitions.keys().filter(is_uncovered).count()
+    }
+
     /// The latest of these events that may still give a partition more time. Once runs have found
     /// it expired, only the events before the next one's run do.
     fn last_excuse(&self, events: &[Time], life: &Life) -> Option<Time> {
@@ -201,6 +210,7 @@ struct World {
     schedule: Schedule,
     last_run_at: Time,
     down_until: Time,
+    building_until: Time,
     misses_schedule: bool,
     /// The end of the held partition, and the time of its release.
     hold: Option<(Time, Time)>,
@@ -223,12 +233,19 @@ impl World {
         let mut evidence = Evidence::default();
         evidence.observation.now = now;
         evidence.observation.inboxes.push(inbox);
+        // All simulated partitions have the oid 0.
+        let large = Statistics {
+            index_bytes: Some(100_000_000),
+            ..Statistics::default()
+        };
+        evidence.statistics.insert(0, large);
         let oracle = Oracle {
             policy,
             configured: Settings::default(),
             partitions: BTreeMap::new(),
             changes: Vec::new(),
             resumes: Vec::new(),
+            filtered_until: None,
             runs: Vec::new(),
             gaps: Vec::new(),
         };
@@ -238,6 +255,7 @@ impl World {
             schedule,
             last_run_at: now,
             down_until: now,
+            building_until: now,
             misses_schedule: false,
             hold: None,
         };
@@ -338,6 +356,17 @@ impl World {
             Event::Downtime(ticks) => self.down_until = now + *ticks * TICK,
             Event::MissSchedule => self.misses_schedule = true,
             Event::ManualRun => self.run(None, true),
+            Event::LoseFilter(ticks) => {
+                self.building_until = now + *ticks * TICK;
+                self.lose_filter();
+            }
+        }
+    }
+
+    fn lose_filter(&mut self) {
+        self.oracle.filtered_until = None;
+        if let Some(guard) = &mut self.inbox().guard {
+            guard.filter = None;
         }
     }
 
@@ -384,12 +413,16 @@ impl World {
                 break;
             }
         }
+        if now < self.building_until {
+            self.lose_filter();
+        }
     }
 
     fn note_step(&mut self, step: &Step) {
         let end = |target: &plan::Target| target.range.to.instant().unwrap();
         match &step.action {
             Action::Create(target) => self.add_partition(end(target)),
+            Action::Close { until } => self.oracle.filtered_until = Some(until.start()),
             Action::Drop(target) | Action::Keep(target) => {
                 assert!(self.evidence.observation.pause.is_none());
                 let is_dropped = matches!(step.action, Action::Drop(_));
@@ -444,6 +477,7 @@ fn disturbance() -> impl Strategy<Value = Disturbance> {
         2 => (1..30_u32).prop_map(Event::Downtime),
         2 => Just(Event::MissSchedule),
         1 => Just(Event::ManualRun),
+        2 => (0..6_u32).prop_map(Event::LoseFilter),
     ];
     let period = option::of(select(vec![1, 2, 6]));
     (prop::collection::vec(event, 1..3), 1..50_u32, period).prop_map(|(events, start, period)| {
@@ -468,6 +502,16 @@ proptest! {
         let mut world = World::new(&settings, partition_by, schedule);
         for tick in 0..TICKS {
             let problems = world.live(tick, &disturbances);
+            let is_slow = partition_by == PartitionBy::InboxDay
+                && world.oracle.uncovered_past_partitions(world.now()) >= 2;
+            let warns_of_filter = problems.contains(&ProblemKind::Filter);
+            if is_slow {
+                let misses_runs = problems.contains(&ProblemKind::MissingPartition);
+                prop_assert!(warns_of_filter || misses_runs, "only {problems:?} at tick {tick}");
+            } else {
+                prop_assert!(!warns_of_filter, "a false alarm at tick {tick}");
+            }
+
             let is_paused = world.evidence.observation.pause.is_some();
             if !is_paused && world.oracle.has_overdue_partition(world.interval(), world.now()) {
                 let reports: &[_] = if world.oracle.has_other_condition() {

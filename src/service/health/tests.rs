@@ -10,9 +10,10 @@ use super::{
 };
 use crate::service::{
     error::{Error, ErrorKind},
+    fixtures::{self, Facts, at, cases, unchanged},
     inbox::{Day, Defect, Inbox, Partition, Policy, Stage},
     plan::plan,
-    postgres::{RunRecord, StepRecord, store::runs::StepOutcome},
+    postgres::{RunRecord, StepRecord, catalog::statistics::Statistics, store::runs::StepOutcome},
     run::command::Command,
 };
 
@@ -229,5 +230,56 @@ fn the_day_that_is_due_at_midnight_is_a_warning_only_after_a_run_has_had_its_tur
         evidence.observation.now = day(1).start() + TimeDelta::minutes(minutes);
         assert_eq!(judge(&evidence).len(), problems);
         assert_eq!(judge(&with_refused_run(evidence)).len(), 1);
+    }
+}
+
+/// The kinds of the problems, if the indexes of the days from 18 on have these sizes.
+fn kinds_with_indexes(facts: &Facts, megabytes: [i64; 5]) -> String {
+    let inbox = facts.inbox();
+    let mut evidence = Evidence::default();
+    for (partition, megabytes) in inbox.partitions.iter().zip(megabytes) {
+        let statistics = Statistics {
+            index_bytes: Some(megabytes * 1_000_000),
+            ..Statistics::default()
+        };
+        evidence.statistics.insert(partition.oid, statistics);
+    }
+    evidence.observation.now = facts.conditions.now;
+    evidence.observation.server.connections = 100;
+    evidence.observation.server.locks_per_connection = 64;
+    evidence.observation.inboxes.push(inbox);
+    fixtures::brief(judge(&evidence).iter().map(|problem| problem.kind))
+}
+
+#[test]
+fn a_filter_is_far_behind_if_it_lacks_two_past_partitions_with_rows_and_over_8_mb_of_indexes() {
+    let facts = Facts::guarded().with(|facts| facts.change_guard(|state| state.filter = None));
+    for (megabytes, expected) in [
+        ([0, 0, 4, 5, 0], "filter"),
+        ([3, 3, 0, 3, 0], "filter"),
+        ([0, 0, 4, 4, 900], ""),
+        ([0, 0, 0, 900, 900], ""),
+    ] {
+        assert_eq!(
+            kinds_with_indexes(&facts, megabytes),
+            expected,
+            "{megabytes:?}"
+        );
+    }
+}
+
+#[test]
+fn a_filter_that_is_far_behind_is_reported_unless_another_problem_explains_it() {
+    let end_filter_at = |facts: &mut Facts, number| {
+        facts.change_guard(|state| state.filter.as_mut().unwrap().until = fixtures::day(number));
+    };
+    cases! {
+        given facts = Facts::guarded().with(|facts| end_filter_at(facts, 20));
+        check kinds_with_indexes(&facts, [900; 5]);
+
+        unchanged() => "filter";
+        end_filter_at(&mut facts, 21) => "";
+        facts.trigger("inboxd_guard").is_enabled = false => "guard";
+        facts.conditions.now = at(24, 12) => "missing_partition";
     }
 }

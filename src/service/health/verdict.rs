@@ -12,7 +12,10 @@ use crate::service::{
     inbox::{Defect, Inbox, QualifiedName},
     inspect::risky_publications,
     plan::Phase,
-    postgres::{RunRecord, catalog::blockers::Blocker},
+    postgres::{
+        RunRecord,
+        catalog::{blockers::Blocker, statistics::StatisticsByTable},
+    },
     run::{Observation, command::Command},
 };
 
@@ -20,6 +23,7 @@ use crate::service::{
 #[derive(Default)]
 pub(super) struct Evidence {
     pub(super) observation: Observation,
+    pub(super) statistics: StatisticsByTable,
     pub(super) failed_inserts: HashMap<QualifiedName, Failure>,
     pub(super) blockers: Vec<Blocker>,
     pub(super) stalls: Stalls,
@@ -51,6 +55,7 @@ pub(super) struct Evidence {
 /// 9. The server is short of connections.
 /// 10. A partition is overdue for removal, and no other problem explains why.
 /// 11. A test of the inbox or its disk fails, but messages keep being committed.
+/// 12. Inserts are slow, because the duplicate filter is far behind or overfull.
 pub(super) fn judge(evidence: &Evidence, inboxd: &Command) -> Vec<Problem> {
     let observation = &evidence.observation;
     let mut problems = Vec::new();
@@ -88,7 +93,7 @@ fn problems_of_inbox(inbox: &Inbox, evidence: &Evidence, inboxd: &Command) -> Ve
     let due = DueSteps::new(inbox, observation, last_run, inboxd);
 
     let mut problems = problems_of_defects(inbox, &due, inboxd);
-    problems.extend(due.problems());
+    problems.extend(due.problems(&evidence.statistics));
     problems.extend(lost_days::problems(inbox, observation, &due, inboxd));
     problems.extend(doubled::problems(inbox, last_run, inboxd));
     problems.extend(lock_or_stall_problem(inbox, evidence));

@@ -5,6 +5,7 @@ mod history;
 mod incidents;
 mod numbers;
 mod sabotage;
+mod slow_inserts;
 mod stalls;
 mod test_inserts;
 mod verdict;

@@ -19,6 +19,8 @@ pub(crate) type StatisticsByTable = HashMap<u32, Statistics>;
 pub(crate) struct Statistics {
     pub(crate) oid: u32,
     pub(crate) bytes: Option<i64>,
+    /// The part of `bytes` that the indexes take, or 0 if the table is empty.
+    pub(crate) index_bytes: Option<i64>,
     pub(crate) rows: i64,
     /// The live rows. Commits adjust this counter, and vacuum and analyze overwrite it.
     pub(crate) live: i64,
@@ -75,8 +77,11 @@ pub(crate) async fn update(
 
     // A table that was not measured keeps its last known size.
     for row in &mut rows {
-        if row.bytes.is_none() {
-            row.bytes = known.get(&row.oid).and_then(|last| last.bytes);
+        if row.bytes.is_none()
+            && let Some(last) = known.get(&row.oid)
+        {
+            row.bytes = last.bytes;
+            row.index_bytes = last.index_bytes;
         }
     }
     if refresh == Refresh::Everything {
