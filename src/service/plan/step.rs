@@ -229,7 +229,7 @@ impl From<&Partition> for Target {
     }
 }
 
-/// The phases of a run, the most urgent first. Each is completed for all inboxes before the next.
+/// The phases of a run, the most urgent first. See `run/order.rs` for the order among inboxes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Deserialize, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum Phase {
@@ -265,6 +265,11 @@ impl Phase {
     /// removes an old filter, but none is started for that.
     pub(crate) fn is_urgent(self) -> bool {
         !self.waits_for_schedule() && !matches!(self, Self::Upgrade | Self::RemoveFilter)
+    }
+
+    /// Whether these steps also lock the tables that share a foreign key with the inbox.
+    pub(crate) fn locks_related_tables(self) -> bool {
+        matches!(self, Self::Provide | Self::Remove)
     }
 
     /// Whether these steps take an exclusive lock that could cancel a dump on a standby.

@@ -7,6 +7,7 @@ mod context;
 pub(crate) mod control_schema;
 mod journal;
 mod observe;
+mod order;
 mod passes;
 pub(crate) mod record;
 mod rules;

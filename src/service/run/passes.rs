@@ -16,7 +16,7 @@ use uuid::Uuid;
 use super::{
     Context, Observation, apply_settings, backoff, control_schema,
     journal::{Journal, error_unless_unreachable},
-    record,
+    order, record,
     rules::{self, Decision, Reason, Situation, StartedBy, find_failure},
     standbys::{self, Standbys},
 };
@@ -300,7 +300,9 @@ impl Run {
     /// Plans, and applies each due step that [`rules::decide`] allows.
     async fn make_pass(&mut self, observation: &Observation) -> Result<Pass> {
         let mut pass = Pass::default();
-        for (inbox, step) in due_steps(observation) {
+        let mut due = due_steps(observation);
+        due.sort_by_cached_key(|(_, step)| order::sort_key(step, &self.steps_of_last_run));
+        for (inbox, step) in due {
             if self.context.stop.is_cancelled() {
                 break;
             }
@@ -352,6 +354,7 @@ impl Run {
             blocking_failures: &self.blocking_failures,
             steps_of_last_run: &self.steps_of_last_run,
             standbys: self.standbys.decide(observation, inbox),
+            has_left_removal: pass.needs_standbys,
             has_built_filter: pass.has_built_filter,
             is_count_unstored: self.store_error.is_some() && self.context.is_uncounted(inbox),
         }
@@ -374,6 +377,7 @@ impl Run {
                 outcome: StepOutcome::Failed(Error {
                     message: NOT_TRIED.into(),
                     sqlstate: None,
+                    has_blocked_consumers: false,
                     ..failure.error()?.clone()
                 }),
                 retry: failure.retry,
@@ -461,7 +465,7 @@ impl Pass {
     }
 }
 
-/// Plans all inboxes, and returns each step with its inbox, the most urgent step first.
+/// Plans all inboxes, and returns each step with its inbox.
 fn due_steps(observation: &Observation) -> Vec<(&Inbox, Step)> {
     let mut due = Vec::new();
     for inbox in &observation.inboxes {
@@ -469,7 +473,6 @@ fn due_steps(observation: &Observation) -> Vec<(&Inbox, Step)> {
             due.push((inbox, step));
         }
     }
-    due.sort_by_key(|(_, step)| step.phase);
     due
 }
 

@@ -45,6 +45,8 @@ pub(super) struct Situation<'a> {
     pub(super) blocking_failures: &'a [StepRecord],
     pub(super) steps_of_last_run: &'a [StepRecord],
     pub(super) standbys: standbys::Decision,
+    /// Whether this pass has left a removal until the standbys have been checked.
+    pub(super) has_left_removal: bool,
     /// Whether this pass has built a filter, which may need further steps.
     pub(super) has_built_filter: bool,
     /// Whether the inbox was exposed, and the run could not store that a count is due.
@@ -80,13 +82,15 @@ pub(super) enum Reason<'a> {
 /// 1. Another step of the same change has failed in this run, such as the detach before a drop.
 /// 2. A freeze or the removal of a partition waits for the schedule or for an operator.
 /// 3. A run never removes a table that it has created or attached.
-/// 4. A removal waits until the standbys are idle, or is postponed: see `standbys.rs`.
+/// 4. A removal waits until the standbys are idle, or is postponed: see `standbys.rs`. New
+///    partitions that `order.rs` has put behind the removal also wait for that decision.
 /// 5. A count or a freeze waits for the next pass if this one has built a filter, because the next
 ///    step of that filter is more urgent.
 /// 6. No step but a removal may end an exposure before its count is stored as due.
 /// 7. A step whose failure was costly waits for the end of its backoff, except in a manual run.
 /// 8. Once a failed wait for a lock has blocked the consumers of an inbox, no step that could block
-///    them again is applied in this run. The service also waits for the end of that backoff.
+///    them again is applied in this run. The service also waits for the end of that backoff,
+///    but a removal waits only for that of its own inbox, or it could miss every scheduled run.
 ///    Deduplication comes first, so a step that restores it gives way only to another such step.
 pub(super) fn decide<'a>(step: &Step, situation: &Situation<'a>) -> Decision<'a> {
     if let Some(reason) = reason_to_skip(step, situation) {
@@ -113,6 +117,9 @@ fn reason_to_skip<'a>(step: &Step, situation: &Situation<'a>) -> Option<Reason<'
         && let Some(reason) = reason_not_to_remove(step, situation)
     {
         return Some(reason);
+    }
+    if step.phase < Phase::Remove && situation.has_left_removal {
+        return Some(Reason::StandbysNotChecked);
     }
     if step.phase > Phase::RemoveFilter && situation.has_built_filter {
         return Some(Reason::FilterComesFirst);
@@ -164,7 +171,9 @@ fn failure_that_spent_budget<'a>(
     }
 
     let recent = earlier_steps.iter().filter(|record| {
-        record.has_blocked_consumers() && backoff::is_in_backoff(record, situation.now)
+        record.has_blocked_consumers()
+            && backoff::is_in_backoff(record, situation.now)
+            && (record.step.inbox == step.inbox || !step.phase.waits_for_schedule())
     });
     let failures = situation.blocking_failures.iter().chain(recent);
     failures
@@ -176,15 +185,16 @@ fn restores_deduplication(step: &Step) -> bool {
     matches!(step.action, Action::RepairGuard | Action::RestoreKey(_))
 }
 
-/// Whether a step belongs to the situation's inbox, or to one whose foreign keys lead to the same
-/// table. Otherwise a hundred such inboxes would each block the writers of that table in turn.
+/// Whether a step belongs to the situation's inbox, or locks a table that its foreign keys lead to.
+/// Otherwise a hundred inboxes would each block the writers of that table in turn.
 fn blocks_same_consumers(other_step: &Step, situation: &Situation) -> bool {
     let ours = &situation.inbox.parent;
     let shares_table = |other: &Inbox| {
         let mut tables = other.parent.related_tables.iter();
         *other.name() == other_step.inbox && tables.any(|table| ours.related_tables.contains(table))
     };
-    other_step.inbox == ours.name || situation.inboxes.iter().any(shares_table)
+    other_step.inbox == ours.name
+        || (other_step.phase.locks_related_tables() && situation.inboxes.iter().any(shares_table))
 }
 
 /// Finds a failed step of the same change, such as the detach before a drop.
@@ -214,6 +224,7 @@ mod tests {
         blocking_failures: Vec<StepRecord>,
         steps_of_last_run: Vec<StepRecord>,
         standbys: standbys::Decision,
+        has_left_removal: bool,
         has_built_filter: bool,
         is_count_unstored: bool,
     }
@@ -234,6 +245,7 @@ mod tests {
                 blocking_failures: Vec::new(),
                 steps_of_last_run: Vec::new(),
                 standbys: standbys::Decision::Remove,
+                has_left_removal: false,
                 has_built_filter: false,
                 is_count_unstored: false,
             }
@@ -250,6 +262,7 @@ mod tests {
                 blocking_failures: &self.blocking_failures,
                 steps_of_last_run: &self.steps_of_last_run,
                 standbys: self.standbys,
+                has_left_removal: self.has_left_removal,
                 has_built_filter: self.has_built_filter,
                 is_count_unstored: self.is_count_unstored,
             };
@@ -393,6 +406,26 @@ mod tests {
             case.now = at(22, 13) => "Apply";
             case.started_by = StartedBy::Operator => "Apply";
             case.started_by = StartedBy::Repair => "Apply";
+        }
+    }
+
+    #[test]
+    fn an_inbox_that_keeps_failing_does_not_stop_the_removals_of_another() {
+        let of_other = Step {
+            inbox: name("other"),
+            ..create(25)
+        };
+        cases! {
+            given case = Case {
+                steps_of_last_run: vec![failed(of_other.clone(), true)],
+                ..Case::new(detach(18))
+            };
+            check case.decision();
+
+            unchanged() => "ApplyInLongTurn";
+            case.steps_of_last_run = vec![failed(create(25), true)] => "BlockingBudgetSpent";
+            case.step = create(25) => "BlockingBudgetSpent";
+            (case.step, case.has_left_removal) = (create(25), true) => "StandbysNotChecked";
         }
     }
 }

@@ -126,3 +126,40 @@ async fn a_run_queues_behind_autovacuum_which_then_yields() {
     let run = with_lock_timeout(&scenario, &["run", "--json"], "10s");
     assert_eq!(run.run().await.done("create").len(), 3);
 }
+
+#[tokio::test]
+async fn inboxes_that_never_get_their_locks_do_not_starve_another() {
+    let scenario = Scenario::empty().await;
+    let tables = "create table orders (id int primary key);
+        create table customers (id int primary key)";
+    scenario.app.execute(tables).await;
+    for inbox in ["a", "b", "c"] {
+        let init = [
+            "init",
+            "--inbox",
+            inbox,
+            "--ahead=2",
+            "--retention=1d",
+            "--removal-delay=0s",
+        ];
+        scenario.ok(&init).await;
+    }
+    scenario.live_days(1).await;
+    let foreign_keys = "
+        alter table a add order_id int references orders, add customer_id int references customers;
+        alter table b add order_id int references orders, add customer_id int references customers;
+        alter table c add order_id int references orders";
+    scenario.app.execute(foreign_keys).await;
+    scenario.skip_days(2);
+    let mut busy = scenario.admin.connect().await;
+    attempt_on(&mut busy, "begin; insert into customers values (1)")
+        .await
+        .unwrap();
+
+    for runs in 1..=3 {
+        with_lock_timeout(&scenario, &["run"], "1s").run().await;
+        assert_eq!(failed_waits(&scenario), runs);
+    }
+    assert!(scenario.is_attached("c_2027_03_06").await);
+    assert!(!scenario.exists("c_2027_03_01").await);
+}
