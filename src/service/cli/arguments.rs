@@ -185,7 +185,9 @@ pub(super) enum Command {
     Repair(Choice),
     /// Pause maintenance for a given time.
     ///
-    /// The pause applies to all inboxes in the database. Inserts are not affected.
+    /// The pause applies to all inboxes in the database. Inserts are not affected. The command
+    /// then waits up to 10 minutes for an active maintenance run to end. The pause stays in force
+    /// if that wait fails or is interrupted.
     #[command(after_help = "Example:
   inboxd pause --for 2h --reason \"database upgrade\"")]
     Pause {

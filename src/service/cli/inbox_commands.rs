@@ -40,7 +40,7 @@ pub(super) async fn execute(arguments: &Arguments, context: &Context) -> Result<
         Command::Release(options) => release_day(context, options.day).await,
         Command::Acknowledge(options) => acknowledge(context, options).await,
         Command::Repair(_) => repair_and_run(context, arguments).await,
-        Command::Pause { length } => pause(context, *length).await,
+        Command::Pause { length } => pause(context, *length, arguments).await,
         Command::Resume => resume(context).await,
         Command::Message {
             key, forget: true, ..
@@ -195,14 +195,18 @@ async fn acknowledge(context: &Context, options: &Acknowledge) -> Result<Output>
     Output::new(&json!({ "inbox": inbox, "days": days }), text)
 }
 
-async fn repair_and_run(context: &Context, arguments: &Arguments) -> Result<Output> {
-    repair::repair(context).await?;
-    // With `--json`, standard error has only JSON lines.
-    let show_progress: fn(&str) = if arguments.json {
+/// With `--json`, standard error has only JSON lines.
+fn progress_printer(arguments: &Arguments) -> fn(&str) {
+    if arguments.json {
         run::log_progress
     } else {
         |line| print_note(format!("inboxd: {line}"))
-    };
+    }
+}
+
+async fn repair_and_run(context: &Context, arguments: &Arguments) -> Result<Output> {
+    repair::repair(context).await?;
+    let show_progress = progress_printer(arguments);
     show_progress(
         "the guard trigger is installed. Rebuilding the duplicate filter, which requires reading \
          all partitions of past days. If the disk is saturated, slowing the consumers down \
@@ -212,11 +216,21 @@ async fn repair_and_run(context: &Context, arguments: &Arguments) -> Result<Outp
     check_after_run(context, run, exit_code::of_repair).await
 }
 
-async fn pause(context: &Context, length: Duration) -> Result<Output> {
+async fn pause(context: &Context, length: Duration, arguments: &Arguments) -> Result<Output> {
     let length = TimeDelta::from_std(length).unwrap_or(TimeDelta::MAX);
     // If the sum overflows, the end is `now`, which is refused because it is not in the future.
     let end_from_now = |now: DateTime<Utc>| now.checked_add_signed(length).unwrap_or(now);
-    let until = pause::pause(context, end_from_now).await?;
+    let pause::Paused {
+        until, run_active, ..
+    } = pause::pause(context, end_from_now).await?;
+    if run_active {
+        progress_printer(arguments)(
+            "waiting for the active maintenance run to end, because it may still send DDL \
+             statements. The pause stays in force if you interrupt this command.",
+        );
+        pause::wait_for_run(context).await?;
+    }
+
     let text = format!(
         "Maintenance is paused until {}. Inserts are not affected.",
         format::time(until)

@@ -1,13 +1,15 @@
 //! `inboxd pause` and `resume`. A pause must end before any UUIDv7 inbox runs out of partitions.
 
 use chrono::{DateTime, TimeDelta, Utc};
+use serde::Serialize;
+use utoipa::ToSchema;
 
 use crate::service::{
     error::{Error, Result},
     format,
     inbox::{Inbox, PartitionBy},
     postgres::{
-        Pause, Store,
+        Pause, Store, advisory_locks,
         store::{self, pause},
     },
     run::{Context, Observation},
@@ -15,12 +17,23 @@ use crate::service::{
 
 const MAX_PAUSE: TimeDelta = TimeDelta::days(366);
 
-/// Pauses maintenance, and returns when the pause ends. `end_from_now` computes that from the
-/// database's time.
+/// A pause that has just been stored.
+#[derive(Serialize, ToSchema)]
+pub(crate) struct Paused {
+    /// The time at which maintenance resumes automatically.
+    pub(crate) until: DateTime<Utc>,
+    pub(crate) reason: String,
+    /// Whether a maintenance run is still active, and may send DDL statements until it ends. To
+    /// wait for its end, repeat the request until this is false.
+    pub(crate) run_active: bool,
+}
+
+/// Pauses maintenance, without waiting for an active run. `end_from_now` computes the end of the
+/// pause from the database's time.
 pub(crate) async fn pause(
     context: &Context,
     end_from_now: impl FnOnce(DateTime<Utc>) -> DateTime<Utc>,
-) -> Result<DateTime<Utc>> {
+) -> Result<Paused> {
     let mut session = context.database.connect().await?;
     let Observation { now, inboxes, .. } = context.observe(&mut session).await?;
     let until = end_from_now(now);
@@ -29,12 +42,33 @@ pub(crate) async fn pause(
 
     let reason = context.audit.reason.clone().unwrap_or_default();
     let statements = vec![
-        pause::save_sql(&Pause { until, reason }),
+        pause::save_sql(&Pause {
+            until,
+            reason: reason.clone(),
+        }),
         // The event names no inbox, because a pause applies to the whole database.
         context.event_sql(None, format!("pause until {}", format::time(until))),
     ];
     store::write(&mut session, statements).await?;
-    Ok(until)
+
+    // A run reads the pause after it has taken this lock, so only its present holder can miss it.
+    let run_active = !advisory_locks::try_run_lock(&mut session).await?;
+    advisory_locks::release_all(&mut session).await?;
+    Ok(Paused {
+        until,
+        reason,
+        run_active,
+    })
+}
+
+/// Waits for the end of the run that was active when the pause began.
+pub(crate) async fn wait_for_run(context: &Context) -> Result<()> {
+    let wait = async {
+        let mut session = context.database.connect().await?;
+        advisory_locks::acquire_run_lock(&mut session).await
+    };
+    let state = "maintenance is paused, but a run may still send DDL statements";
+    wait.await.map_err(|error| error.context(state))
 }
 
 /// Ends a pause. Returns false if maintenance was not paused.

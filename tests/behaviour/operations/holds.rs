@@ -1,6 +1,11 @@
 //! A hold or a pause keeps a day, whenever it comes and whatever becomes of names.
 
-use crate::support::scenario::{FIRST_DAY, FIRST_PARTITION, Scenario, commit};
+use serde_json::{Value, json};
+
+use crate::support::{
+    eventually,
+    scenario::{FIRST_DAY, FIRST_PARTITION, Scenario, commit},
+};
 
 const HOLD: &[&str] = &["hold", FIRST_DAY];
 const PAUSE: &[&str] = &["pause", "--for", "1h"];
@@ -38,9 +43,12 @@ async fn a_hold_or_a_pause_during_the_detach_keeps_the_day_attached() {
             .wait_for("select from pg_inherits where inhdetachpending")
             .await;
         run.signal("STOP");
-        scenario.ok(command).await;
+        let mut command = scenario.inboxd(command).start();
+        let is_stored = "select from inboxd.events where description ~ '^(hold|pause) '";
+        scenario.wait_for(is_stored).await;
         commit(reader).await;
         run.signal("CONT");
+        assert!(command.ended().await.success());
         run.ended().await;
         assert!(scenario.is_attached(FIRST_PARTITION).await, "{}", run.log());
         assert_eq!(scenario.deliver(1).await, Ok(0));
@@ -123,4 +131,35 @@ async fn a_pause_is_refused_only_if_inserts_would_fail() {
         .run()
         .await
         .fails(1, "choose a shorter pause");
+}
+
+#[tokio::test]
+async fn a_pause_is_stored_at_once_and_only_the_command_waits_for_the_active_run() {
+    let scenario = Scenario::inbox().await;
+    let service = scenario.serve().await;
+    let is_run_active = async || {
+        let body = json!({ "until": "2027-03-01T18:00:00Z", "reason": "move" });
+        let response = service.request("PUT", "/v1/pause").json(&body).send().await;
+        let paused: Value = response.unwrap().json().await.unwrap();
+        paused["run_active"].as_bool().unwrap()
+    };
+    let waiting_command = async || {
+        let pause = scenario.inboxd(PAUSE).start();
+        eventually("the wait", async || pause.log().find("waiting for")).await;
+        pause
+    };
+    let run_lock = "select pg_advisory_xact_lock(x'696e626f7864'::bigint)";
+    let run = scenario.open_transaction(run_lock).await;
+
+    let mut interrupted = waiting_command().await;
+    interrupted.signal("INT");
+    assert!(!interrupted.ended().await.success());
+    scenario.wait_for("table inboxd.pause").await;
+
+    let mut patient = waiting_command().await;
+    assert!(is_run_active().await);
+    assert!(patient.process.try_wait().unwrap().is_none());
+    commit(run).await;
+    assert!(patient.ended().await.success());
+    eventually("no run", async || (!is_run_active().await).then_some(())).await;
 }

@@ -16,7 +16,8 @@ use super::{
 };
 use crate::service::{
     commands::{
-        history, pause,
+        history,
+        pause::{self, Paused},
         preview::{self, PlannedStep},
         repair,
     },
@@ -131,16 +132,19 @@ pub(super) async fn read_run(
     Ok(Json(run))
 }
 
-/// Pauses the maintenance of all inboxes. Inserts are not affected.
+/// Pauses the maintenance of all inboxes, without waiting for an active run to end.
 #[utoipa::path(
-    put, path = "/v1/pause", request_body = Pause, responses((status = 200, body = Pause))
+    put, path = "/v1/pause", request_body = Pause, responses((status = 200, body = Paused))
 )]
-pub(super) async fn pause(database: Authorized, Body(body): Body<Pause>) -> ApiResult<Json<Pause>> {
+pub(super) async fn pause(
+    database: Authorized,
+    Body(body): Body<Pause>,
+) -> ApiResult<Json<Paused>> {
     let context = database.command_context(None, &body.reason);
-    database
+    let paused = database
         .execute_and_refresh(pause::pause(&context, |_now| body.until))
         .await?;
-    Ok(Json(body))
+    Ok(Json(paused))
 }
 
 /// Resumes maintenance after a pause.
