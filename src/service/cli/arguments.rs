@@ -165,6 +165,7 @@ pub(super) enum Command {
   inboxd acknowledge --policy --reason \"7 days are enough\"
   inboxd acknowledge --publication search --reason \"it reads only the table products\"")]
     #[command(override_usage = "inboxd acknowledge [OPTIONS] [YYYY-MM-DD]...
+       inboxd acknowledge [OPTIONS] --clock
        inboxd acknowledge [OPTIONS] --doubled
        inboxd acknowledge [OPTIONS] --policy
        inboxd acknowledge [OPTIONS] --publication <NAME>")]
@@ -395,8 +396,13 @@ pub(super) struct OnDay {
 #[derive(Args)]
 pub(super) struct Acknowledge {
     /// The days, in UTC, whose messages have been lost.
-    #[arg(value_name = "YYYY-MM-DD", required_unless_present_any = ["doubled", "policy", "publication"])]
+    #[arg(value_name = "YYYY-MM-DD", required_unless_present_any = ["clock", "doubled", "policy", "publication"])]
     pub(super) days: Vec<Day>,
+
+    /// Confirm that the clocks are correct. A retention period that a wrong clock has dated in the
+    /// future then starts now.
+    #[arg(long, conflicts_with_all = ["days", "doubled", "policy", "publication"])]
+    pub(super) clock: bool,
 
     /// Dismiss the warning that messages were processed twice, or that inboxd could not count such
     /// messages.

@@ -172,6 +172,13 @@ async fn acknowledge(context: &Context, options: &Acknowledge) -> Result<Output>
         return Output::new(&json!({ "inbox": inbox, "doubled": true }), text);
     }
 
+    if options.clock {
+        let inbox = acknowledge::clock(context).await?;
+        let text =
+            format!("The retention period of the affected partitions of {inbox} starts now.");
+        return Output::new(&json!({ "inbox": inbox, "clock": true }), text);
+    }
+
     if options.policy {
         let inbox = acknowledge::policy_change(context).await?;
         let text = format!("Dismissed the warning about the policy change of {inbox}.");

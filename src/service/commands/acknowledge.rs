@@ -1,14 +1,16 @@
 //! `inboxd acknowledge`: an operator accepts that messages are lost or doubled, or confirms a change
-//! of the policy, or that a publication's readers ignore the inbox. Health checks then stop
-//! reporting the problem.
+//! of the policy, that the clocks are right, or that a publication's readers ignore the inbox. Health
+//! checks then stop reporting the problem.
 
+use crate::clock;
 use crate::service::{
     error::{Error, Result},
     format,
     inbox::{Day, Identifier, Inbox, Partition, QualifiedName, Stage},
     postgres::{
-        Role, Script, Sql, Store, catalog, change_policy,
+        Role, Script, Sql, Store, advisory_locks, catalog, change_policy,
         ddl::comments,
+        guard::Guard,
         store::{doubled, partitions},
     },
     run::Context,
@@ -150,5 +152,44 @@ pub(crate) async fn doubled_messages(context: &Context) -> Result<QualifiedName>
     }
 
     store.write(statements).await?;
+    Ok(name.clone())
+}
+
+/// Starts the retention of the partitions that a wrong clock has closed in the future. Returns the
+/// inbox's name.
+pub(crate) async fn clock(context: &Context) -> Result<QualifiedName> {
+    let mut session = context.database.connect().await?;
+    // Runs change the guard's state too.
+    advisory_locks::acquire_run_lock(&mut session).await?;
+    let observation = context.observe(&mut session).await?;
+    let conditions = observation.conditions();
+    let inbox = observation.only_inbox(&context.scope)?;
+    let name = inbox.name();
+
+    if !conditions.clocks_agree {
+        return Err(Error::refused(
+            "the clocks of the database server and this host differ",
+            "Check the time synchronisation of both hosts, and then repeat the command",
+        ));
+    }
+    if inbox.closed_in_future(conditions.now).next().is_none() {
+        let text = format!("{name} has no partition whose retention period starts in the future");
+        return Err(Error::not_found(text));
+    }
+    // Saving the state reinstalls the guard's functions, which would hide the damage.
+    if inbox.guard_defects().next().is_some() {
+        return Err(Error::refused(
+            format!("the guard trigger of {name} is damaged"),
+            "Run `inboxd repair`, and then repeat the command",
+        ));
+    }
+
+    let now = conditions.now.max(clock::now());
+    let mut guard = Guard::load_state(&mut session, &inbox).await?;
+    guard.state.correct_closings(now);
+    let mut statements = guard.save_sql();
+    let text = format!("acknowledge that a wrong clock has closed partitions of {name}");
+    statements.push(context.event_sql(Some(name), text));
+    session.execute_as(&inbox.parent.owner, statements).await?;
     Ok(name.clone())
 }

@@ -6,7 +6,7 @@ use chrono::{DateTime, Utc};
 use super::{Problem, ProblemKind};
 use crate::service::{
     format,
-    inbox::{Inbox, Partition},
+    inbox::{Day, Inbox, Partition},
     plan::{overdue_at, removal_at},
     run::{Observation, command::Command},
 };
@@ -47,6 +47,34 @@ pub(super) fn problem(
             format::date(due_at)
         ))
         .remedy(remedy);
+    Some(problem)
+}
+
+/// Warns about partitions that will not be overdue for a long time, because a wrong clock has
+/// dated the start of their retention. Clocks that still disagree have a warning of their own.
+pub(super) fn future_closing_problem(
+    inbox: &Inbox,
+    observation: &Observation,
+    inboxd: &Command,
+) -> Option<Problem> {
+    if !observation.conditions().clocks_agree {
+        return None;
+    }
+    let oldest = inbox.closed_in_future(observation.now).next()?;
+    let summary = "a partition's retention period starts in the future";
+    let problem = Problem::warning(ProblemKind::Clock, summary)
+        .detail(format!(
+            "The partition {} is recorded as closed to inserts on {}, and its retention period \
+             counts from that date. Either a clock was ahead when it was closed, or the clocks are \
+             behind now. Messages are not affected.",
+            oldest.name,
+            Day::containing(oldest.retained_from?)
+        ))
+        .remedy(format!(
+            "Check the clocks of the database server and the inboxd host. If both are correct, run \
+             {} to start the retention period now.",
+            inboxd.with("acknowledge --clock").with_inbox(inbox.name())
+        ));
     Some(problem)
 }
 

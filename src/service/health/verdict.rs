@@ -53,7 +53,8 @@ pub(super) struct Evidence {
 /// 7. An undo has begun and is not complete.
 /// 8. An exposure has doubled messages or their count has failed, until that is acknowledged.
 /// 9. The server is short of connections.
-/// 10. A partition is overdue for removal, and no other problem explains why.
+/// 10. A partition is overdue for removal, and no other problem explains why. Or a wrong clock has
+///     put the start of its retention in the future.
 /// 11. A test of the inbox or its disk fails, but messages keep being committed.
 /// 12. Inserts are slow, because the duplicate filter is far behind or overfull.
 pub(super) fn judge(evidence: &Evidence, inboxd: &Command) -> Vec<Problem> {
@@ -74,7 +75,9 @@ pub(super) fn judge(evidence: &Evidence, inboxd: &Command) -> Vec<Problem> {
     problems.extend(wrong_clock_problem(observation));
     problems.extend(evidence.shortage.clone());
     for inbox in &observation.inboxes {
-        if let Some(problem) = overdue::problem(inbox, observation, &problems, inboxd) {
+        let overdue = overdue::problem(inbox, observation, &problems, inboxd);
+        let future_closing = overdue::future_closing_problem(inbox, observation, inboxd);
+        for problem in overdue.into_iter().chain(future_closing) {
             problem.add_to(&mut problems, inbox.name());
         }
     }

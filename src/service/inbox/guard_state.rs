@@ -158,6 +158,14 @@ impl GuardState {
             .retain(|day, _| Bound::At(day.start()) > oldest);
     }
 
+    /// Moves each closing time that lies in the future back to `now`. Only an operator may ask for
+    /// this, because it shortens the retention if `now` is the wrong one of the two times.
+    pub(crate) fn correct_closings(&mut self, now: DateTime<Utc>) {
+        for closed_at in self.closings.values_mut() {
+            *closed_at = now.min(*closed_at);
+        }
+    }
+
     /// Whether all three steps of closing the days before `until` are done.
     pub(crate) fn has_closed(&self, until: Day) -> bool {
         self.closed_before >= until && self.closings.contains_key(&self.closed_before)

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use chrono::{DateTime, Utc};
+use chrono::{DateTime, TimeDelta, Utc};
 
 use super::{
     BYPASSED, Bound, Column, DAY_COLUMN, Day, Defect, Doubled, Filter, FilterProgress, GuardDefect,
@@ -355,6 +355,15 @@ impl Inbox {
                 (None, _) | (_, Bound::Min | Bound::Max) => None,
             };
         }
+    }
+
+    /// The past partitions that were closed while a clock was ahead, and whose retention therefore
+    /// starts over a day from now. A smaller error does little harm.
+    pub(crate) fn closed_in_future(&self, now: DateTime<Utc>) -> impl Iterator<Item = &Partition> {
+        let tomorrow = now + TimeDelta::days(1);
+        self.attached().filter(move |day| {
+            day.range.ends_by(now) && day.retained_from.is_some_and(|from| from > tomorrow)
+        })
     }
 
     /// Whether the column comment is up to date, that is, contains [`Self::stored`].

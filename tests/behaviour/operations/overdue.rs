@@ -2,7 +2,10 @@
 
 use chrono::TimeDelta;
 
-use crate::support::scenario::{FIRST_DAY, FIRST_PARTITION, Scenario};
+use crate::support::{
+    Clock,
+    scenario::{FIRST_DAY, FIRST_PARTITION, Scenario},
+};
 
 const OVERDUE: &str = "inbox: a partition is overdue for removal";
 
@@ -67,5 +70,29 @@ async fn a_daily_deployment_with_a_shorter_retention_does_not_stop_removals() {
         scenario.server.clock.step(TimeDelta::hours(12));
         scenario.ok(&["init", "--retention=2d"]).await;
     }
+    assert!(!scenario.exists(FIRST_PARTITION).await);
+}
+
+#[tokio::test]
+async fn a_partition_that_a_wrong_clock_has_closed_is_reported_until_an_operator_corrects_it() {
+    let scenario = Scenario::inbox_with(&["--retention=2d", "--removal-delay=0s"]).await;
+    scenario.skip_days(1);
+    let wrong = Clock::create(&scenario.server.folder, "host");
+    wrong.set(scenario.server.clock.now() + TimeDelta::days(365));
+    scenario.inboxd(&["run"]).clock(&wrong).run().await;
+    let acknowledge = || scenario.inboxd(&["acknowledge", "--clock"]);
+    acknowledge().clock(&wrong).run().await.fails(1, "differ");
+
+    scenario.skip_days(3);
+    scenario.inboxd(&["run"]).run().await;
+    let warning = "inbox: a partition's retention period starts in the future";
+    assert_eq!(scenario.problems().await, [warning]);
+
+    scenario.follow_remedy().await;
+    assert_eq!(scenario.problems().await, [""; 0]);
+    acknowledge().run().await.fails(1, "has no partition");
+    scenario.live_days(1).await;
+    assert!(scenario.is_attached(FIRST_PARTITION).await);
+    scenario.live_days(1).await;
     assert!(!scenario.exists(FIRST_PARTITION).await);
 }

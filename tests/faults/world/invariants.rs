@@ -118,6 +118,10 @@ impl World {
             "a partition that ended on {first} was not removed"
         );
         self.acknowledge_doubled_messages(twice.len()).await;
+        if self.was_far_ahead {
+            // This fails if the wrong clock has closed no partition.
+            self.command(&["acknowledge", "--clock"]).await;
+        }
         let status = self.command(&["status"]).await;
         assert_eq!(status.code, Some(0), "{}{}", status.stdout, status.stderr);
         self.note(format!("{created} messages, {acknowledged} deliveries"));
