@@ -40,12 +40,15 @@ where
     Serde<T>: Deserialize<'de>,
     D: Deserializer<'de>,
 {
-    match Value::deserialize(deserializer)? {
+    let value = Value::deserialize(deserializer)?;
+    let unexpected = match &value {
         // Invalid text is refused here, because `humantime` could panic on it.
-        Value::String(text) if parse(&text).is_err() => Err(Error::invalid_value(
-            Unexpected::Str(&text),
-            &"a duration such as 36h or 7d",
-        )),
-        value => humantime_serde::deserialize(value).map_err(Error::custom),
-    }
+        Value::String(text) if parse(text).is_err() => Unexpected::Str(text),
+        Value::String(_) | Value::Null => {
+            return humantime_serde::deserialize(value).map_err(Error::custom);
+        }
+        _ => Unexpected::Other("a value without a unit"),
+    };
+    let expected = r#"a duration such as "36h" or "7d""#;
+    Err(Error::invalid_value(unexpected, &expected))
 }

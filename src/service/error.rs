@@ -105,6 +105,10 @@ impl Error {
         self.sqlstate.as_deref() == Some("53100")
     }
 
+    pub(crate) fn is_permission_denied(&self) -> bool {
+        self.sqlstate.as_deref() == Some("42501")
+    }
+
     pub(crate) fn is_unique_violation(&self) -> bool {
         self.sqlstate.as_deref() == Some("23505")
     }

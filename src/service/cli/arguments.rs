@@ -123,7 +123,11 @@ pub(super) enum Command {
     /// The exit code is 0 if all inboxes are healthy, and 1 if there is a warning. It is 2 if
     /// inserts fail, or if messages can be lost or processed twice. It is 3 if the arguments or
     /// settings are invalid.
-    Status,
+    Status {
+        /// Show only this inbox, and the problems that concern the whole database.
+        #[arg(long, value_name = "TABLE")]
+        inbox: Option<QualifiedName>,
+    },
     /// Show the history of events.
     ///
     /// The history records problems, repairs, maintenance runs, policy changes and the commands of
@@ -474,7 +478,7 @@ impl Command {
     pub(super) fn covers_all_databases(&self) -> bool {
         matches!(
             self,
-            Self::Init { .. } | Self::Run(_) | Self::Plan { .. } | Self::Status
+            Self::Init { .. } | Self::Run(_) | Self::Plan { .. } | Self::Status { .. }
         )
     }
 
@@ -482,7 +486,7 @@ impl Command {
     pub(super) fn inbox(&self) -> Option<QualifiedName> {
         match self {
             Self::Serve(_) => None,
-            Self::History { inbox, .. } => inbox.clone(),
+            Self::Status { inbox } | Self::History { inbox, .. } => inbox.clone(),
             Self::Hold(OnDay { choice, .. })
             | Self::Release(OnDay { choice, .. })
             | Self::Acknowledge(Acknowledge { choice, .. })

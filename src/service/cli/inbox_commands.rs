@@ -34,7 +34,7 @@ pub(super) async fn execute(arguments: &Arguments, context: &Context) -> Result<
         Command::Run(_) => run_and_check(context).await,
         Command::Policy(options) => show_or_change_policy(context, options).await,
         Command::Plan { days, .. } => show_plan(context, *days).await,
-        Command::Status => show_status(context).await,
+        Command::Status { .. } => show_status(context).await,
         Command::History { limit, .. } => show_history(context, *limit).await,
         Command::Hold(options) => hold_day(context, options.day).await,
         Command::Release(options) => release_day(context, options.day).await,
@@ -140,6 +140,12 @@ async fn show_plan(context: &Context, days: u16) -> Result<Output> {
 
 async fn show_status(context: &Context) -> Result<Output> {
     let snapshot = check::check_once(context).await;
+    if let Some(name) = &context.scope.only {
+        ensure!(
+            snapshot.stale || !snapshot.inboxes.is_empty(),
+            "{name} is not an inbox. Run `inboxd status` to list the inboxes"
+        );
+    }
     let mut output = Output::new(&snapshot, texts::status(&snapshot, terminal_width()))?;
     output.exit_code = exit_code::of_status(snapshot.status);
     Ok(output)

@@ -47,7 +47,7 @@ fn show_error(error: &anyhow::Error, arguments: &Arguments) -> ExitCode {
     } else {
         print_note(format!("inboxd: {error:#}"));
     }
-    if matches!(arguments.command, Command::Status) {
+    if matches!(arguments.command, Command::Status { .. }) {
         ExitCode::from(exit_code::UNKNOWN)
     } else {
         ExitCode::from(exit_code::ERROR)

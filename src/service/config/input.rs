@@ -71,20 +71,19 @@ pub(super) fn deserialize<T: DeserializeOwned>(tree: Map<String, Value>) -> Resu
         let key = error.path().to_string();
         Invalid {
             key: redact(&key).into(),
-            problem: describe_problem(&key, error.inner().to_string()),
+            problem: describe_problem(error.inner().to_string()),
         }
     })
 }
 
 /// Rewords serde's message for an operator. serde quotes the value before ", expected", so that
 /// part is cut off.
-fn describe_problem(key: &str, message: String) -> String {
+fn describe_problem(message: String) -> String {
     match message.rsplit_once(", expected ") {
         // `ahead` is the only setting of this type.
         Some((_, "u16")) => "expected a number of days".into(),
         Some((_, "a sequence")) => "expected a list in square brackets".into(),
         Some((_, expected)) => format!("expected {expected}"),
-        None if key == "http.listen" => "expected an address such as 127.0.0.1:8087".into(),
         None => message,
     }
 }

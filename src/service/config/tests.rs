@@ -52,6 +52,8 @@ fn an_error_has_the_key_and_the_remedy_but_not_the_value() {
             "[[inbox]]\nretention = 'secret'",
             "retention: expected a duration",
         ),
+        ("[[inbox]]\nretention = 7", r#"such as "36h" or "7d""#),
+        ("http.listen = 8087", r#"such as "127.0.0.1:8087""#),
         ("http.listen = 'secret'", "http.listen: expected an address"),
         (
             "http.admin_tokens = ['secret']",
@@ -161,4 +163,10 @@ fn the_example_in_deploy_changes_nothing_and_shows_the_defaults() {
     let config = load_config(&lines.collect::<Vec<_>>().join("\n"), &[]).unwrap();
     assert!(config.targets.len() == 1 && config.webhook.url.is_some());
     assert_eq!(policy_of_new_inbox(config), Policy::default());
+}
+
+#[test]
+fn the_service_can_listen_on_localhost() {
+    let http: super::tokens::Http = toml::from_str("listen = 'localhost:9000'").unwrap();
+    assert_eq!(http.listen.to_string(), "127.0.0.1:9000");
 }

@@ -8,7 +8,7 @@ use std::{
 
 use anyhow::{Context as _, Result, bail, ensure};
 use secrecy::{ExposeSecret, SecretString};
-use serde::Deserialize;
+use serde::{Deserialize, Deserializer, de::Error};
 
 use super::Variables;
 
@@ -22,9 +22,17 @@ const ADMIN_TOKEN: &str = "INBOXD_ADMIN_TOKEN";
 #[derive(Debug, Deserialize)]
 #[serde(default, deny_unknown_fields, expecting = "the section [http]")]
 pub(crate) struct Http {
+    #[serde(deserialize_with = "address")]
     pub(crate) listen: SocketAddr,
     read_tokens: Vec<TokenSource>,
     admin_tokens: Vec<TokenSource>,
+}
+
+/// Deserializes an IP address with a port. The only host name that it accepts is `localhost`.
+fn address<'de, D: Deserializer<'de>>(deserializer: D) -> Result<SocketAddr, D::Error> {
+    let text = String::deserialize(deserializer).ok();
+    text.and_then(|text| text.replace("localhost:", "127.0.0.1:").parse().ok())
+        .ok_or_else(|| Error::custom(r#"expected an address such as "127.0.0.1:8087""#))
 }
 
 #[derive(Debug, Deserialize)]

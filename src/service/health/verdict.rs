@@ -10,7 +10,7 @@ use crate::service::{
     error::{Error, ErrorKind},
     format,
     inbox::{Defect, Inbox, QualifiedName},
-    inspect::risky_publications,
+    inspect::{UnusableTable, risky_publications},
     plan::Phase,
     postgres::{
         RunRecord,
@@ -61,7 +61,7 @@ pub(super) fn judge(evidence: &Evidence, inboxd: &Command) -> Vec<Problem> {
     let observation = &evidence.observation;
     let mut problems = Vec::new();
     for table in &observation.unusable_tables {
-        remedies::defect_problem(&table.defect, &table.name, inboxd)
+        unusable_table_problem(table, &observation.inboxes, inboxd)
             .add_to(&mut problems, &table.name);
     }
     for inbox in &observation.inboxes {
@@ -87,6 +87,21 @@ pub(super) fn judge(evidence: &Evidence, inboxd: &Command) -> Vec<Problem> {
     }
     problems.sort_by_key(|problem| Reverse(problem.severity));
     problems
+}
+
+/// A table that is missing or unmanaged may be a mistake in the settings, so the problem names the
+/// inboxes that the operator may have meant.
+fn unusable_table_problem(table: &UnusableTable, inboxes: &[Inbox], inboxd: &Command) -> Problem {
+    let problem = remedies::defect_problem(&table.defect, &table.name, inboxd);
+    if inboxes.is_empty() || !matches!(table.defect, Defect::NoTable | Defect::NotManaged) {
+        return problem;
+    }
+    let names: Vec<_> = inboxes.iter().map(Inbox::name).collect();
+    problem.detail(format!(
+        "In this database, inboxd manages {}. If your configuration is meant for an existing \
+         inbox, correct its setting `table`, which is public.inbox by default.",
+        format::list(&names)
+    ))
 }
 
 /// Returns the problems of one inbox. Defects of the table come first, as they can block runs.

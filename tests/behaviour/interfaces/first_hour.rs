@@ -127,3 +127,44 @@ async fn the_size_includes_a_detached_partition_that_cannot_be_dropped() {
         "{status}"
     );
 }
+
+#[tokio::test]
+async fn a_status_for_the_wrong_table_or_role_names_the_right_one() {
+    let scenario = Scenario::empty().await;
+    scenario.ok(&["init", "--inbox=orders"]).await;
+    for config in ["[[inbox]]\nretention = '7d'", "[[inbox]]\ntable = 'order'"] {
+        let status = scenario
+            .inboxd(&["status", "--json"])
+            .config(config)
+            .run()
+            .await;
+        assert!(
+            status.stdout.contains("manages public.orders"),
+            "{status:?}"
+        );
+
+        let only_orders = scenario
+            .inboxd(&["status", "--inbox=orders"])
+            .config(config);
+        assert!(
+            only_orders
+                .run()
+                .await
+                .success()
+                .stdout
+                .contains("public.orders")
+        );
+    }
+    let misspelt = scenario.inboxd(&["status", "--inbox=odrers"]).run().await;
+    misspelt.fails(3, "public.odrers is not an inbox");
+
+    scenario.admin.execute("create role consumer login").await;
+    let status = scenario
+        .inboxd_as("consumer", &["status", "--json"])
+        .run()
+        .await;
+    assert!(
+        status.stdout.contains("Connect as the role app"),
+        "{status:?}"
+    );
+}

@@ -119,6 +119,16 @@ async fn a_run_can_be_started_and_followed_and_a_pause_keeps_it_from_working() {
     };
     let too_long = json!({ "reason": "upgrade", "until": in_hours(24 * 400).await });
     put(&service, "/v1/pause", too_long, 400).await;
+    let guess = json!({ "for": "1h" });
+    let response = service
+        .request("PUT", "/v1/pause")
+        .json(&guess)
+        .send()
+        .await;
+    let problem = json(response.unwrap()).await;
+    let detail = problem["detail"].as_str().unwrap();
+    assert!(detail.contains(r#"such as {"until": "#), "{detail}");
+    assert!(!detail.contains("deserialize"), "{detail}");
     let pause = json!({ "reason": "upgrade", "until": in_hours(1).await });
     put(&service, "/v1/pause", pause, 200).await;
     let status = get(&service, "/v1/status").await;

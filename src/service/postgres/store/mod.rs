@@ -36,6 +36,7 @@ use crate::service::{
 pub(crate) struct Store<'a> {
     session: &'a mut Session,
     role: Role,
+    schema_owner: Identifier,
 }
 
 /// Opens the control schema, and executes statements in one transaction.
@@ -75,6 +76,7 @@ impl<'a> Store<'a> {
         Ok(Self {
             session,
             role: Role::owner_or_login(&schema.owner),
+            schema_owner: schema.owner.name,
         })
     }
 
@@ -253,7 +255,7 @@ impl<'a> Store<'a> {
             "select array(select to_json(row) from ({query}) as row)",
             query
         );
-        let rows: Vec<Value> = self.session.fetch_value(&self.role, query).await?;
+        let rows: Vec<Value> = self.read_value(query).await?;
         Ok(rows
             .into_iter()
             .filter_map(|row| serde_json::from_value(row).ok())
@@ -267,6 +269,16 @@ impl<'a> Store<'a> {
 
     /// Returns the only value of a query. Unlike [`Self::read`], it fails if that is malformed.
     async fn read_value<T: DeserializeOwned>(&mut self, query: Sql) -> Result<T> {
-        self.session.fetch_value(&self.role, query).await
+        match self.session.fetch_value(&self.role, query).await {
+            Err(error) if error.is_permission_denied() && self.owner().is_none() => {
+                let hint = format!(
+                    "Connect as the role {}, or as a member of it",
+                    self.schema_owner
+                );
+                let cause = "this role may not read inboxd's own tables";
+                Err(error.context(cause).with_hint(hint))
+            }
+            result => result,
+        }
     }
 }

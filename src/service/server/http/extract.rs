@@ -1,13 +1,15 @@
 //! Wraps axum's extractors, so that an invalid request gets a JSON [`ApiError`], not plain text.
 
+use std::error::Error;
+
 use axum::{
     Json,
     extract::{
-        FromRequest, FromRequestParts,
-        rejection::{JsonRejection, PathRejection, QueryRejection},
+        FromRequest, FromRequestParts, Request,
+        rejection::{PathRejection, QueryRejection},
     },
 };
-use serde::Deserialize;
+use serde::{Deserialize, de::DeserializeOwned};
 use utoipa::IntoParams;
 
 use super::error::ApiError;
@@ -20,9 +22,30 @@ pub(super) struct Path<T>(pub(super) T);
 #[from_request(via(axum::extract::Query), rejection(ApiError))]
 pub(super) struct Query<T>(pub(super) T);
 
-#[derive(FromRequest)]
-#[from_request(via(Json), rejection(ApiError))]
 pub(super) struct Body<T>(pub(super) T);
+
+/// The JSON body of a request.
+pub(super) trait RequestBody: DeserializeOwned {
+    /// A valid body, which the error for an invalid one shows.
+    const EXAMPLE: &str;
+}
+
+impl<T: RequestBody, S: Send + Sync> FromRequest<S> for Body<T> {
+    type Rejection = ApiError;
+
+    async fn from_request(request: Request, state: &S) -> Result<Self, ApiError> {
+        let rejection = match Json::from_request(request, state).await {
+            Ok(Json(body)) => return Ok(Self(body)),
+            Err(rejection) => rejection,
+        };
+        let cause = match rejection.source().and_then(Error::source) {
+            Some(cause) => format!("The request body is invalid: {cause}"),
+            None => rejection.body_text(),
+        };
+        let detail = format!("{cause}. Send JSON such as {}", T::EXAMPLE);
+        Err(ApiError::new(rejection.status(), "invalid-request", detail))
+    }
+}
 
 #[derive(Deserialize, IntoParams)]
 #[into_params(parameter_in = Query)]
@@ -31,12 +54,6 @@ pub(super) struct ReasonQuery {
     #[serde(default)]
     #[param(required = false)]
     pub(super) reason: String,
-}
-
-impl From<JsonRejection> for ApiError {
-    fn from(rejection: JsonRejection) -> Self {
-        Self::new(rejection.status(), "invalid-request", rejection.body_text())
-    }
 }
 
 impl From<PathRejection> for ApiError {

@@ -9,7 +9,7 @@ use utoipa::ToSchema;
 use super::{
     access::Authorized,
     error::{ApiError, ApiResult},
-    extract::{Body, Path, Query, ReasonQuery},
+    extract::{Body, Path, Query, ReasonQuery, RequestBody},
 };
 use crate::service::{
     commands::{acknowledge, hold, policy, unmanage},
@@ -28,6 +28,14 @@ pub(super) struct Items<T> {
 #[derive(Deserialize, Serialize, ToSchema)]
 pub(super) struct Reason {
     reason: String,
+}
+
+impl RequestBody for Reason {
+    const EXAMPLE: &str = r#"{"reason": "audit"}"#;
+}
+
+impl RequestBody for Settings {
+    const EXAMPLE: &str = r#"{"retention": "30d"}"#;
 }
 
 /// Returns the result of the latest health check: the health status, problems and inboxes.

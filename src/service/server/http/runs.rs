@@ -11,7 +11,7 @@ use utoipa::{IntoParams, ToSchema};
 use super::{
     access::Authorized,
     error::{ApiError, ApiResult},
-    extract::{Body, Path, Query, ReasonQuery},
+    extract::{Body, Path, Query, ReasonQuery, RequestBody},
     inboxes::Items,
 };
 use crate::service::{
@@ -130,6 +130,10 @@ pub(super) async fn read_run(
         .execute(history::run(&database.context, id))
         .await?;
     Ok(Json(run))
+}
+
+impl RequestBody for Pause {
+    const EXAMPLE: &str = r#"{"until": "2027-01-31T18:00:00Z", "reason": "database upgrade"}"#;
 }
 
 /// Pauses the maintenance of all inboxes, without waiting for an active run to end.
