@@ -42,6 +42,8 @@ pub(super) struct ManagedDatabase {
     pub(super) context: Context,
     pub(super) runs: Runs,
     pub(super) watchdog: Watchdog,
+    /// Whether the token of the request that has this handle may make changes.
+    pub(super) may_change: bool,
     snapshots: Snapshots,
     requests: Arc<Semaphore>,
 }
@@ -81,6 +83,7 @@ impl ManagedDatabase {
             context,
             runs,
             watchdog,
+            may_change: false,
             snapshots,
             requests: Arc::new(Semaphore::new(MAX_REQUESTS)),
         };

@@ -16,7 +16,8 @@ try {
   assert.equal(await admin.textContent('h1'), 'inbox');
 
   const reader = await open(dialog(readToken));
-  await press(reader, '#run', 'token is read-only');
+  assert.equal(await reader.title(), 'inboxd: healthy');
+  assert.equal(await reader.locator('button:visible').count(), 0);
 
   const bookmark = await open({}, `anyone:${adminToken}@`);
   await press(bookmark, '#run', 'had nothing to do');

@@ -38,6 +38,12 @@ const CHALLENGES: [(HeaderName, &str); 2] = [
 /// The database handle of an authorised request. The history records the token's name as author.
 pub(super) type Authorized = Extension<ManagedDatabase>;
 
+/// The sender of an authorised request.
+struct Client {
+    name: String,
+    may_change: bool,
+}
+
 /// Middleware that refuses unauthorised requests. A request to one database gets its
 /// [`Authorized`] handle.
 pub(super) async fn require_authorization(
@@ -47,8 +53,8 @@ pub(super) async fn require_authorization(
     mut request: Request,
     next: Next,
 ) -> Response {
-    let actor = match authorize(&tokens, peer.ip(), request.method(), request.headers()) {
-        Ok(actor) => actor,
+    let client = match authorize(&tokens, peer.ip(), request.method(), request.headers()) {
+        Ok(client) => client,
         Err(error) => return refusal_response(error),
     };
 
@@ -56,13 +62,14 @@ pub(super) async fn require_authorization(
     // read-only, so they need no author for the history.
     if let [database] = &*databases {
         let mut database = database.clone();
-        database.context.audit.actor = actor;
+        database.context.audit.actor = client.name;
+        database.may_change = client.may_change;
         request.extensions_mut().insert(database);
     }
     next.run(request).await
 }
 
-/// Authorises a request, and returns the author's name for the history. The rules:
+/// Authorises a request by these rules:
 ///
 /// 1. A request from another web site may not change anything (CSRF protection).
 /// 2. If no tokens are configured, only requests from localhost without a proxy are allowed.
@@ -72,7 +79,7 @@ fn authorize(
     peer: IpAddr,
     method: &Method,
     headers: &HeaderMap,
-) -> ApiResult<String> {
+) -> ApiResult<Client> {
     let is_change = !method.is_safe();
     if is_change && !is_same_origin(headers) {
         return Err(ApiError::forbidden(
@@ -83,7 +90,10 @@ fn authorize(
 
     if tokens.is_empty() {
         if is_local(peer, headers) {
-            return Ok("local".into());
+            return Ok(Client {
+                name: "local".into(),
+                may_change: true,
+            });
         }
         return Err(ApiError::forbidden(
             "no-tokens",
@@ -106,7 +116,10 @@ fn authorize(
             "This token is read-only. To make changes, use an admin token",
         ));
     }
-    Ok(token.name.clone())
+    Ok(Client {
+        name: token.name.clone(),
+        may_change: token.may_change,
+    })
 }
 
 /// Converts the error to a response. A 401 also gets the [`CHALLENGES`].

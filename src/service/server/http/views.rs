@@ -143,6 +143,7 @@ async fn load_frame(database: &ManagedDatabase) -> ApiResult<Frame> {
         snapshot: database.snapshot().await?,
         database: database.context.database.to_string(),
         is_one_of_many: database.name().is_some(),
+        may_change: database.may_change,
     })
 }
 

@@ -59,6 +59,7 @@ impl DatabasesPage {
             snapshot: Arc::new(merge_snapshots(snapshots)),
             database: format::count(snapshots.len(), "database"),
             is_one_of_many: false,
+            may_change: false,
         };
 
         let mut rows = Vec::new();

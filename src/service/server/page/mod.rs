@@ -39,6 +39,8 @@ pub(super) struct Frame {
     pub(super) snapshot: Arc<Snapshot>,
     pub(super) database: String,
     pub(super) is_one_of_many: bool,
+    /// Whether the page has buttons. A read token may not use them.
+    pub(super) may_change: bool,
 }
 
 #[derive(Template)]
