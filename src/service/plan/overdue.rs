@@ -71,12 +71,17 @@ fn current_allowance(
     let expired_at = rules.expired_by_policy_at(partition, conditions.now)?;
     let recorded = partition.expiry.map(|expiry| expiry.allowance);
     let recorded = recorded.unwrap_or_default();
-    let is_since_expiry = |at: &DateTime<Utc>| (expired_at..=conditions.now).contains(at);
+    // A recorded event stays the first one, even if a longer retention has since moved the expiry
+    // past it. A time in the future comes from a wrong clock.
     let first = |recorded: Option<DateTime<Utc>>, latest: Option<DateTime<Utc>>| {
-        recorded.into_iter().chain(latest).find(is_since_expiry)
+        let latest = latest.filter(|at| *at >= expired_at);
+        recorded
+            .into_iter()
+            .chain(latest)
+            .find(|at| *at <= conditions.now)
     };
     Some(Allowance {
-        released_at: recorded.released_at.filter(is_since_expiry),
+        released_at: first(recorded.released_at, None),
         resumed_at: first(recorded.resumed_at, conditions.resumed_at),
         changed_at: first(recorded.changed_at, rules.changed_at),
         run_interval: conditions
@@ -249,6 +254,18 @@ mod tests {
         run(&mut facts, at(25, 1), Duration::ZERO);
 
         assert_eq!(facts.row(18).expiry.unwrap().lasted, Duration::ZERO);
+        assert_eq!(overdue(&facts), Some(at(27, 0)));
+    }
+
+    #[test]
+    fn a_longer_retention_that_leaves_a_day_expired_grants_no_second_allowance() {
+        let mut facts = Facts::guarded();
+        change_policy(&mut facts, at(22, 6));
+        run(&mut facts, at(22, 7), Duration::ZERO);
+
+        facts.change_policy(|stored| stored.policy.retention = Some(4 * DAY));
+        change_policy(&mut facts, at(25, 0));
+        run(&mut facts, at(25, 1), Duration::ZERO);
         assert_eq!(overdue(&facts), Some(at(27, 0)));
     }
 }
