@@ -26,3 +26,24 @@ jobs:
         with: { init-shell: none }
       # Runs tests/quick first, and then the other tests.
       - run: .ci/run
+
+  quick:
+    strategy:
+      fail-fast: false
+      matrix:
+        postgresql: [14, 15, 16, 17, 18]
+    runs-on: ubuntu-24.04
+    container:
+      image: rust:1.95-bookworm
+      options: --init --shm-size=1g
+    timeout-minutes: 30
+    steps:
+      - uses: actions/checkout@v4
+      - run: rustup toolchain install
+      - uses: Swatinem/rust-cache@v2
+      - uses: mamba-org/setup-micromamba@v2
+        with: { init-shell: none }
+      - run: tests/setup postgresql ${{ matrix.postgresql }}
+      - run: tests/quick
+        env:
+          INBOXD_TEST_PG_BINDIR: /var/tmp/inboxd-postgresql-${{ matrix.postgresql }}/bin
