@@ -2,7 +2,7 @@
 
 use std::{fs::Permissions, os::unix::fs::PermissionsExt, path::Path, process::Stdio};
 
-use chrono::{TimeZone, Utc};
+use chrono::{TimeDelta, TimeZone, Utc};
 use tokio::{
     io::{AsyncBufReadExt, AsyncWriteExt, BufReader, Lines},
     process::{Child, ChildStdout, Command},
@@ -19,6 +19,9 @@ const QUICKSTART: &str = "inboxd serve --embedded >first_terminal 2>&1 &
 
 /// The page tells its reader to wait for the service before these commands.
 const REPEATED: [&str; 2] = ["inboxd status", "inboxd history"];
+
+/// The page lets three days pass before this command.
+const THREE_DAYS_LATER: &str = "date -u +%F";
 
 const END_OF_OUTPUT: &str = "-- end of output --";
 
@@ -137,6 +140,9 @@ async fn every_command_of_the_tutorial_prints_what_the_page_shows() {
             .replace("8088", &port)
             .replace("/tmp/inboxd-tutorial", here)
             .replace("deploy/quickstart", QUICKSTART);
+        if command == THREE_DAYS_LATER {
+            clock.step(TimeDelta::days(3));
+        }
         if REPEATED.contains(&command.as_str()) {
             let appears = async || {
                 let output = shell.run(&command).await;
