@@ -238,9 +238,6 @@ relations as materialized (
       array(select facts from granted where oid = member.oid and relacl is not null) as grants,
       -- The partition's bounds, and the state of its attachment to the parent.
       pg_get_expr(relpartbound, 0) as bound,
-      format('%s:%s', inhrelid, pg_inherits.xmin) as attach_version,
-      (select xmin from pg_trigger where tgrelid = member.oid and tgname = 'inboxd_guard')
-        as guard_version,
       coalesce(inhdetachpending, false) as is_detach_pending,
       relkind = 'p' as is_partitioned,
       relpersistence = 'u' as is_unlogged,

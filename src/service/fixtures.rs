@@ -80,7 +80,7 @@ impl Facts {
         let table = &mut facts.table;
         table.guard_version = Some("1".into());
         table.attachments = table.partitions.iter().map(attachment).collect();
-        let versions: Vec<_> = table.partitions.iter().map(Relation::attachment).collect();
+        let versions: Vec<_> = table.attachments.iter().map(|day| &day.version).collect();
         let record = json!({ "table_version": table.table_version, "attachments": versions });
         facts.function("day").comment = Some(marker::encode(&record));
 
@@ -272,7 +272,7 @@ impl Facts {
         let checksum = inspect::day_checksum(state.open);
         self.function("day").checksum = function("day", &checksum).checksum;
         let state = GuardState {
-            day_checksum: Some(checksum),
+            day_checksum: checksum,
             ..state.clone()
         };
         self.function("guard").comment = Some(marker::encode(&state));
@@ -280,12 +280,13 @@ impl Facts {
 
     /// Attaches a table with rows for this day by hand, in the place of any other.
     pub(crate) fn attach(&mut self, number: u32) -> &mut Attachment {
-        let mut partition = partition(number);
-        partition.attach_version = format!("{}:2", partition.oid);
-        partition.guard_version = Some("2".into());
-
+        let partition = partition(number);
         self.drop_day(number);
-        self.table.attachments.push(attachment(&partition));
+        self.table.attachments.push(Attachment {
+            version: format!("{}:2/2", partition.oid),
+            guard_version: Some("2".into()),
+            ..attachment(&partition)
+        });
         self.table.partitions.push(partition);
         self.table.attachments.last_mut().unwrap()
     }
@@ -328,7 +329,6 @@ impl Facts {
     pub(crate) fn restore(&mut self) {
         for partition in self.table.partitions.iter_mut().chain(&mut self.detached) {
             partition.oid += 1000;
-            partition.attach_version = format!("{}:1", partition.oid);
         }
         self.table.table_version = "1001:1".into();
         self.table.attachments = self.table.partitions.iter().map(attachment).collect();
@@ -466,8 +466,6 @@ pub(crate) fn partition(number: u32) -> Relation {
     Relation {
         oid,
         bound: Some(format!("FOR VALUES FROM ('{from}') TO ('{to}')")),
-        attach_version: format!("{oid}:1"),
-        guard_version: Some("1".into()),
         unique_indexes: vec![primary_key(&day_name(number))],
         triggers: vec![Trigger::of_day_changes(&names())],
         ..relation(day_name(number))
@@ -578,8 +576,8 @@ fn attachment(partition: &Relation) -> Attachment {
         oid: partition.oid,
         name: partition.name.clone(),
         partition: partition.oid,
-        version: partition.attachment(),
-        guard_version: partition.guard_version.clone(),
+        version: format!("{}:1/1", partition.oid),
+        guard_version: Some("1".into()),
         ..Attachment::default()
     }
 }

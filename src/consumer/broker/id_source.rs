@@ -55,10 +55,6 @@ impl IdSource {
     /// twice. If a Kafka topic is deleted and created again, its offsets repeat, so new messages
     /// are skipped as duplicates. A JetStream stream that is created again does not have this
     /// problem, because its messages get new ids.
-    ///
-    /// The ids of JetStream messages changed in version 0.6. Before you upgrade a consumer from
-    /// version 0.5, let it acknowledge all the messages that it has received. Otherwise, a
-    /// redelivered message can be processed twice.
     #[must_use]
     pub fn position() -> Self {
         Self::custom(|delivery| MessageId::new(delivery.position.as_deref()?).ok())

@@ -363,6 +363,10 @@ impl Adoption {
                 let key = self.key_of_partitioned(table, key)?;
                 self.plan_to_manage(session, table, key).await
             }
+            Err(defect) if defect.is_other_version() => Err(Error::refused(
+                format!("{}: {defect}", self.name),
+                "Run `inboxd status` to see the remedy",
+            )),
             Err(_) => self.plan_to_replace(session, table).await,
         }
     }

@@ -241,14 +241,16 @@ fn require_missing(table: &UnusableTable) -> Result<()> {
     if *defect == Defect::NoTable {
         return Ok(());
     }
-    Err(Error::refused(
-        format!("{name}: {defect}"),
+    let hint = if defect.is_other_version() {
+        "Run `inboxd status` to see the remedy".into()
+    } else {
         format!(
             "To check whether the table can be converted into an inbox, run \
              `inboxd adopt --dry-run {}`",
             format::inbox_flag(name)
-        ),
-    ))
+        )
+    };
+    Err(Error::refused(format!("{name}: {defect}"), hint))
 }
 
 /// The prefixes of the partitions' names that these setups use.

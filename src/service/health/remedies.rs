@@ -44,6 +44,7 @@ fn severity_and_kind(defect: &Defect) -> (Status, Kind) {
         Defect::NotManaged
         | Defect::OtherPartitionKey(_)
         | Defect::UnknownKey
+        | Defect::OldVersion { .. }
         | Defect::NewerVersion
         | Defect::TakenOverByCitus(_)
         | Defect::RenamedDayColumn(_) => (Failing, Kind::UnusableTable),
@@ -80,6 +81,7 @@ fn consequence(defect: &Defect) -> String {
         Defect::NotManaged
         | Defect::OtherPartitionKey(_)
         | Defect::UnknownKey
+        | Defect::OldVersion { .. }
         | Defect::NewerVersion => {
             "inboxd does not maintain this table: it neither creates nor removes partitions."
         }
@@ -198,6 +200,12 @@ fn advice(defect: &Defect, inbox: &QualifiedName, inboxd: &Command) -> Option<St
         }
         Defect::TakenOverByCitus(foreign_keys) => advice_on_citus(foreign_keys, inbox, inboxd),
         Defect::NewerVersion => USE_NEWEST.into(),
+        Defect::OldVersion { .. } => format!(
+            "Before you do so, stop all processes of the old version. Afterwards, run {} to \
+             reinstall the inbox's functions. The messages, the policy and the retention holds \
+             are kept.",
+            inboxd.with("run").with_inbox(inbox)
+        ),
         Defect::UnreadablePolicy => format!(
             "{USE_NEWEST} If that does not help, correct the policy by hand. It is stored in the \
              comment on the partition key column, in the line that begins with \"Managed by \

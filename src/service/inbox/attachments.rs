@@ -11,7 +11,7 @@ use std::collections::BTreeSet;
 
 use serde::Deserialize;
 
-use super::{Attachment, Filter, Parent, marker};
+use super::{Attachment, Parent, marker};
 
 /// The comment that `sql/guard/record_attachments.sql` writes.
 #[derive(Deserialize)]
@@ -36,25 +36,21 @@ impl<'a> NewAttachments<'a> {
     /// 1. Its table is empty.
     /// 2. It came with a restore or `pg_upgrade`. Both create the guard trigger last, so it has had
     ///    that trigger for as long as the inbox has.
-    /// 3. The inbox has no record yet, and the filter of version 0.6 has nothing against it.
     pub(crate) fn of(table: &'a Parent) -> Self {
         let mut new = Self::default();
-        let Some(state) = table.guard_state() else {
+        if table.guard_state().is_none() {
             return new;
-        };
+        }
         let record = read_record(table);
-        let filter = state.filter.as_ref();
-        let is_restored = match &record {
-            Some(record) => record.table_version != table.table_version,
-            None => filter.is_some_and(|filter| filter.is_restored(table)),
-        };
 
         for attachment in &table.attachments {
             let is_explained = match &record {
                 Some(record) if record.attachments.contains(&attachment.version) => continue,
-                _ if is_restored => table.has_guarded_from_start(attachment),
-                Some(_) => false,
-                None => filter.is_none_or(|filter| is_known_to(filter, attachment, table)),
+                Some(record) => {
+                    let is_restored = record.table_version != table.table_version;
+                    is_restored && table.has_guarded_from_start(attachment)
+                }
+                None => false,
             };
             if is_explained || attachment.is_empty {
                 new.harmless.push(attachment);
@@ -68,28 +64,6 @@ impl<'a> NewAttachments<'a> {
 
 fn read_record(table: &Parent) -> Option<Record> {
     marker::decode(table.day_function()?.comment.as_ref()?)
-}
-
-/// Whether an attachment agrees with the list that version 0.6 kept in its filter. That list lacks
-/// the partitions that were created after the filter, and all sub-partitions.
-fn is_known_to(filter: &Filter, attachment: &Attachment, table: &Parent) -> bool {
-    let listed = &filter.attachments;
-    if listed.is_empty() {
-        // A filter of a later version has no list, and cannot stand in for a lost record.
-        return filter.table_version.is_none();
-    }
-    let Some(partition) = table.attached().find(|day| day.oid == attachment.partition) else {
-        return false;
-    };
-
-    let prefix = format!("{}:", partition.oid);
-    let is_unchanged = match listed.iter().find(|old| old.starts_with(&prefix)) {
-        Some(old) => *old == partition.attachment(),
-        // A default partition has no range, and can hold rows of any day.
-        None => partition.range().is_some_and(|range| !filter.covers(range)),
-    };
-    // A sub-partition that came later has a newer trigger than the partition above it.
-    is_unchanged && attachment.guard_version == partition.guard_version
 }
 
 #[cfg(test)]
@@ -157,36 +131,14 @@ mod tests {
 
     #[test]
     fn a_lost_record_explains_nothing() {
-        let mut facts = Facts::guarded();
-        facts.function("day").comment = None;
-        facts.attach(23);
-        assert!(unchecked(&facts).contains("23"));
-    }
-
-    #[test]
-    fn an_inbox_of_version_0_6_is_judged_by_the_list_in_its_filter() {
-        let mut old = Facts::guarded();
-        let listed = old.table.attached().map(|day| day.attachment()).collect();
-        old.function("day").comment = None;
-        old.change_guard(|state| {
-            let filter = state.filter.as_mut().unwrap();
-            filter.attachments = listed;
-            filter.table_version = None;
-        });
-        assert_eq!(old.plan(), "record the attached tables");
-
+        const ALL: &str = "18, 19, 20, 21, 22, 23, 24";
         cases! {
-            given facts = old.clone();
+            given facts = Facts::guarded().with(|facts| facts.function("day").comment = None);
             check unchecked(&facts);
 
-            unchanged() => "";
-            facts.attach(25) => "";
-            facts.restore() => "";
-            facts.change_guard(|state| state.filter = None) => "";
-            facts.attach(17) => "17";
-            facts.attach(21) => "21";
-            facts.attach(23) => "23";
-            attach_subpartition(&mut facts) => "days.part";
+            unchanged() => ALL;
+            facts.restore() => ALL;
+            facts.change_guard(|state| state.filter = None) => ALL;
         }
     }
 }

@@ -14,6 +14,13 @@ pub(crate) enum Defect {
     NotManaged,
     #[error("the inbox's functions were installed by a newer version of inboxd")]
     NewerVersion,
+    #[error("the inbox was set up by a version of inboxd that is too old to upgrade from")]
+    OldVersion {
+        /// The guard's function, if its state is too old.
+        guard: Option<QualifiedName>,
+        /// The column that has the policy, and its comment, if the policy is too old.
+        policy: Option<(Identifier, String)>,
+    },
     #[error("the table is not partitioned by {0}")]
     OtherPartitionKey(PartitionBy),
     #[error("the column inbox_day was renamed")]
@@ -79,6 +86,11 @@ pub(crate) enum Defect {
 }
 
 impl Defect {
+    /// Whether the table is an inbox, but of a version that this program must leave alone.
+    pub(crate) fn is_other_version(&self) -> bool {
+        matches!(self, Self::NewerVersion | Self::OldVersion { .. })
+    }
+
     /// Whether a duplicate can be accepted while the inbox has this defect.
     pub(crate) fn can_double_messages(&self) -> bool {
         match self {
@@ -89,6 +101,7 @@ impl Defect {
             Self::NoTable
             | Self::NotManaged
             | Self::NewerVersion
+            | Self::OldVersion { .. }
             | Self::OtherPartitionKey(_)
             | Self::RenamedDayColumn(_)
             | Self::UnknownKey

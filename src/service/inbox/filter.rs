@@ -15,8 +15,8 @@ use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
 use super::{
-    Bound, Day, Parent, Policy, Range, Relation,
-    filter_size::{BUCKET_SIZE, Contents, are_many_missing},
+    Bound, Day, Parent, Policy, Range,
+    filter_size::{Contents, are_many_missing},
 };
 use crate::service::format::count;
 
@@ -42,40 +42,15 @@ pub(crate) struct Filter {
     /// The [`Parent::table_version`] of the inbox for which the filter was built.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) table_version: Option<String>,
-    /// Up to version 0.6, each partition's [`Relation::attachment`] when the filter was built.
-    #[serde(default)]
-    pub(crate) attachments: Vec<String>,
     /// The latest future day that had rows when the guard was last reset, as [`Day::number`], or 0.
     pub(crate) latest_day: i64,
-    /// Empty in a filter of version 0.5. Read it with [`Self::segments`].
-    #[serde(default, rename = "segments")]
-    pub(crate) stored_segments: Vec<Segment>,
+    /// The segments of each bucket, oldest first.
+    pub(crate) segments: Vec<Segment>,
     /// The number of buckets that have no row, because they were overfull.
-    #[serde(default)]
     pub(crate) missing_buckets: i64,
 }
 
 impl Filter {
-    /// The segments of each bucket, oldest first. There is at least one.
-    pub(crate) fn segments(&self) -> Vec<Segment> {
-        if !self.stored_segments.is_empty() {
-            return self.stored_segments.clone();
-        }
-        // A filter of version 0.5 is one segment, and is sized like an adopted table. It does not
-        // record its messages, but its buckets were built at least half full.
-        vec![Segment {
-            from: Bound::Min,
-            until: self.until,
-            messages: self.buckets * BUCKET_SIZE / 2,
-            copies: 0,
-        }]
-    }
-
-    /// Whether the range includes closed days, whose keys the guard looks up in this filter.
-    pub(crate) fn covers(&self, range: Range) -> bool {
-        range.from < Bound::At(self.until.start())
-    }
-
     /// Whether the filter covers the whole range, so that a new message is not searched for there.
     pub(crate) fn covers_all_of(&self, range: Range) -> bool {
         range.ends_by(self.until.start())
@@ -86,25 +61,9 @@ impl Filter {
         are_many_missing(self.missing_buckets, self.buckets)
     }
 
-    /// Whether the filter has come here with a restore or `pg_upgrade`.
+    /// Whether the filter may have come here with a restore or `pg_upgrade`.
     pub(crate) fn is_restored(&self, table: &Parent) -> bool {
-        if let Some(version) = &self.table_version {
-            return *version != table.table_version;
-        }
-        // An older filter only shows that all partitions were attached after it was built.
-        let partitions = &table.partitions;
-        let is_all_new = !partitions.iter().any(|day| self.was_built_with(day));
-        // They are also all new if builds have failed until the old ones expired. But then the
-        // partition that follows the filter has expired too.
-        let mut ranges = partitions.iter().filter_map(Relation::range);
-        is_all_new && ranges.any(|range| range.contains(self.until.start()))
-    }
-
-    /// Whether the partition has stayed attached since the filter was built.
-    fn was_built_with(&self, partition: &Relation) -> bool {
-        // The rest of an attachment is the version of the guard's trigger, which is ignored here.
-        let prefix = format!("{}/", partition.attach_version);
-        self.attachments.iter().any(|old| old.starts_with(&prefix))
+        self.table_version.as_ref() != Some(&table.table_version)
     }
 }
 
@@ -144,7 +103,6 @@ pub(crate) struct Segment {
     /// An estimate, which is only used to choose the number of buckets.
     pub(crate) messages: i64,
     /// An estimate of the surplus fingerprints that the splitting of buckets has left behind.
-    /// Version 0.6 did not record them.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub(crate) copies: i64,
 }
@@ -294,8 +252,8 @@ impl FilterPlanner {
     /// 3. The added partitions join the last segment if it has room for them.
     pub(crate) fn next(&self, base: Option<&Filter>, pending: &[PendingSegment]) -> NextFilter {
         let (kept, kept_segments): (Vec<usize>, Vec<Segment>) = base
-            .map_or_else(Vec::new, Filter::segments)
             .into_iter()
+            .flat_map(|base| base.segments.iter().copied())
             .enumerate()
             .filter(|(_, segment)| self.has_partition_of(*segment))
             .unzip();
@@ -403,7 +361,7 @@ mod tests {
         Filter {
             buckets,
             until: segments.last().unwrap().until,
-            stored_segments: segments.to_vec(),
+            segments: segments.to_vec(),
             ..Filter::default()
         }
     }
@@ -501,30 +459,9 @@ mod tests {
     }
 
     #[test]
-    fn a_filter_without_segments_is_one_segment_for_all_earlier_days() {
-        let base = Filter {
-            buckets: 1_024,
-            until: day(7),
-            ..Filter::default()
-        };
-        for (days, kept) in [(vec![1, 7], vec![0]), (vec![7], vec![])] {
-            let next = planner(7, days).next(Some(&base), &pending(&[segment(7, 8, 0)]));
-            assert_eq!(next.kept, kept);
-        }
-    }
-
-    #[test]
-    fn a_filter_of_version_0_6_is_copied_with_its_segments_and_buckets() {
-        let stored = r#"{
-            "number": 3, "buckets": 65536, "until": "2026-12-02", "attachments": [],
-            "latest_day": 0, "missing_buckets": 0, "segments": [
-                {"from": "2026-12-01T00:00:00+00:00", "until": "2026-12-02", "messages": 1000000}
-            ]
-        }"#;
-        let base: Filter = serde_json::from_str(stored).unwrap();
-        let days = [1, 2].map(|from| segment(from, from + 1, MILLION));
-        let next = planner(7, 1..=2).next(Some(&base), &pending(&days[1..]));
-        assert_eq!((next.kept, next.buckets), (vec![0], 65_536));
-        assert_eq!(next.segments, days);
+    fn a_filter_without_a_table_version_is_rebuilt() {
+        let mut facts = Facts::guarded();
+        facts.change_guard(|state| state.filter.as_mut().unwrap().table_version = None);
+        assert!(facts.reasons().contains("must be rebuilt"));
     }
 }

@@ -6,7 +6,7 @@
 use super::{Filter, Segment};
 
 /// A filter is sized for at most this many messages in an average bucket.
-pub(super) const BUCKET_SIZE: i64 = 128;
+const BUCKET_SIZE: i64 = 128;
 
 /// The filter grows above this average. The margin keeps noise from causing that.
 const FULL_BUCKET_SIZE: i64 = BUCKET_SIZE * 3 / 2;
@@ -280,7 +280,7 @@ mod tests {
             self.filter = Some(Filter {
                 buckets: next.buckets,
                 until: next.until,
-                stored_segments: next.segments,
+                segments: next.segments,
                 ..Filter::default()
             });
         }

@@ -22,14 +22,12 @@ pub(crate) struct GuardState {
     pub(crate) version: u32,
     /// The table's name, key columns and key types at installation, to detect a later change.
     pub(crate) signature: String,
-    /// The [`marker::REVISION`] of the guard's two functions. It is 0 up to version 0.6.
-    #[serde(default)]
+    /// The [`marker::REVISION`] of the guard's two functions.
     pub(crate) revision: u32,
     /// The checksum of the guard function as it was installed, to detect edits by hand.
     pub(crate) checksum: String,
-    /// The same for the default of `inbox_day`. `None` up to version 0.6.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(crate) day_checksum: Option<String>,
+    /// The same for the default of `inbox_day`.
+    pub(crate) day_checksum: String,
     /// The seed for hashing message keys, for advisory locks and the filter. It differs per inbox.
     pub(crate) seed: i64,
     /// The first and the last day that the default of `inbox_day` can return.

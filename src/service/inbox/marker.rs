@@ -13,10 +13,11 @@ use super::Day;
 /// Every comment that inboxd writes starts with this text. Most partitions have only this text.
 pub(crate) const MARKER: &str = "Managed by inboxd";
 
-/// The format version of the stored policy and guard state. Both must state it. Version 2
-/// divides the filter into segments, which a program of version 1 would lose. Version 3 adds the
-/// [`REVISION`], without which a program would take newer functions for damaged ones.
+/// The format version of the stored policy and guard state. Both must state it.
 pub(crate) const VERSION: u32 = 3;
+
+/// The oldest [`VERSION`] that this program takes over.
+const OLDEST_VERSION: u32 = 3;
 
 /// The revision of the functions that inboxd installs for an inbox. Raise it whenever their SQL
 /// changes. A run replaces the functions of an older revision, and refuses those of a newer one.
@@ -43,13 +44,31 @@ pub(crate) fn has_state(comment: &str) -> bool {
 
 /// Whether the JSON in an SQL comment was written by a newer version of inboxd.
 pub(crate) fn is_newer(comment: &str) -> bool {
-    let state: Option<Value> =
-        find_state_json(comment).and_then(|json| serde_json::from_str(json).ok());
-    let Some(state) = state else {
+    let Some(state) = parse_state(comment) else {
         return false;
     };
     let exceeds = |field: &str, ours: u32| state[field].as_u64() > Some(ours.into());
     exceeds("version", VERSION) || exceeds("revision", REVISION)
+}
+
+/// Whether the policy or the guard's state in an SQL comment is too old to be taken over.
+pub(crate) fn is_too_old(comment: &str) -> bool {
+    let Some(state) = parse_state(comment) else {
+        return false;
+    };
+    let version = state["version"].as_u64();
+    version.is_some_and(|version| version < OLDEST_VERSION.into()) || state["revision"] == 0
+}
+
+/// The same comment, with its state declared to be of the oldest version that is taken over.
+pub(crate) fn with_oldest_version(comment: &str) -> Option<String> {
+    let mut state = parse_state(comment)?;
+    *state.get_mut("version")? = OLDEST_VERSION.into();
+    Some(comment.replace(find_state_json(comment)?, &format!(" {state}")))
+}
+
+fn parse_state(comment: &str) -> Option<Value> {
+    serde_json::from_str(find_state_json(comment)?).ok()
 }
 
 /// The text after `Managed by inboxd:`, from the first line that starts with it.
@@ -151,6 +170,20 @@ mod tests {
             r#"Managed by inboxd: {"keep":true}"#,
         ] {
             assert_eq!(PartitionMarker::parse(comment), None, "{comment}");
+        }
+    }
+
+    #[test]
+    fn state_is_too_old_only_if_it_says_so() {
+        for (json, expected) in [
+            (r#"{"version":2}"#, true),
+            (r#"{"version":3,"revision":0}"#, true),
+            (r#"{"version":3,"revision":1}"#, false),
+            (r#"{"version":3}"#, false),
+            ("{}", false),
+            ("{", false),
+        ] {
+            assert_eq!(is_too_old(&format!("{MARKER}: {json}")), expected, "{json}");
         }
     }
 

@@ -30,7 +30,7 @@ pub(crate) struct StoredPolicy {
     /// The publications that an operator has confirmed as safe, so inboxd does not warn about them.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub(crate) acknowledged_publications: BTreeSet<Identifier>,
-    /// The stored name is that of version 0.5.
+    /// It is stored as `shortened`, whichever of the settings has changed.
     #[serde(rename = "shortened")]
     pub(crate) loosening: Option<Loosening>,
     /// When one of the [`Safeguards`] of the policy was last changed.
@@ -95,11 +95,11 @@ mod tests {
     use crate::service::fixtures::*;
 
     #[test]
-    fn a_shortened_retention_of_version_0_5_is_stored_again_as_it_was() {
-        let old = r#"{"from":"3days","at":"2027-03-01T12:00:00Z"}"#;
-        let loosening: Loosening = serde_json::from_str(old).unwrap();
+    fn a_shortened_retention_keeps_its_stored_form() {
+        let stored = r#"{"from":"3days","at":"2027-03-01T12:00:00Z"}"#;
+        let loosening: Loosening = serde_json::from_str(stored).unwrap();
         assert_eq!(loosening.former.retention, Some(3 * DAY));
-        assert_eq!(serde_json::to_string(&loosening).unwrap(), old);
+        assert_eq!(serde_json::to_string(&loosening).unwrap(), stored);
     }
 
     #[test]

@@ -10,16 +10,10 @@ use crate::service::inbox::{
 };
 
 /// Checks that a table is partitioned and keyed as an inbox must be, and returns its key. If
-/// `wanted` is `None`, either kind of partitioning is accepted. A table with a function that was
-/// installed by a newer inboxd is refused too.
+/// `wanted` is `None`, either kind of partitioning is accepted. An inbox of a version that is
+/// newer or too old is refused too.
 pub(crate) fn check_layout(table: &Parent, wanted: Option<PartitionBy>) -> Result<Key, Defect> {
-    let mut comments = table
-        .functions()
-        .filter_map(|function| function.comment.as_deref());
-    if comments.any(marker::is_newer) {
-        return Err(Defect::NewerVersion);
-    }
-
+    check_version(table)?;
     if table.is_guarded() && table.is_distributed() {
         return Err(Defect::TakenOverByCitus(table.foreign_keys.clone()));
     }
@@ -40,6 +34,27 @@ pub(crate) fn check_layout(table: &Parent, wanted: Option<PartitionBy>) -> Resul
     }
 
     Key::of(table).ok_or(Defect::UnknownKey)
+}
+
+fn check_version(table: &Parent) -> Result<(), Defect> {
+    let mut comments = table
+        .functions()
+        .filter_map(|function| function.comment.as_deref());
+    if comments.any(marker::is_newer) {
+        return Err(Defect::NewerVersion);
+    }
+
+    let guard = table
+        .guard_function()
+        .filter(|guard| guard.comment.as_deref().is_some_and(marker::is_too_old))
+        .map(|guard| guard.name.clone());
+    let comment = table.policy_comment.clone();
+    let old_comment = comment.filter(|comment| marker::is_too_old(comment));
+    let policy = table.range_column.clone().zip(old_comment);
+    if guard.is_some() || policy.is_some() {
+        return Err(Defect::OldVersion { guard, policy });
+    }
+    Ok(())
 }
 
 /// Lists the defects of a table that has passed the basic checks in [`check_layout`].
@@ -418,6 +433,8 @@ mod tests {
 
             unchanged() => None;
             facts.function("guard").comment = Some(newer.into()) => Some(NewerVersion);
+            facts.change_guard(|state| state.revision = 0)
+                => Some(OldVersion { guard: Some(name("days.inbox_guard")), policy: None });
             facts.table.range_column = None => Some(OtherPartitionKey(PartitionBy::InboxDay));
             facts.table.range_column = Some(id("consumer"))
                 => Some(RenamedDayColumn(id("consumer")));

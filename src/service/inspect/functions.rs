@@ -1,8 +1,7 @@
 //! Decides whether inboxd's functions are intact, and whether they are of an older revision.
 //!
 //! A function is intact if it matches the checksum that was stored when it was installed, even if
-//! this program would write other text. Version 0.6 stored only the checksum of the guard's body,
-//! so its other functions are recognised by their known text. They count as revision 0.
+//! this program would write other text.
 
 use sha2::{Digest, Sha256};
 
@@ -51,21 +50,6 @@ impl FixedFunction {
         }
     }
 
-    fn checksum_in_version_0_6(self) -> &'static str {
-        match self {
-            Self::KeepKey => {
-                "e69cc6680c9d745cdde7dcb974bec5e5394caf213ba36e4ed64d0da84e32c06d volatile"
-            }
-            Self::NoteChange => {
-                "5f22e228b6184d1d9ab584743710e566c56818b507956a7ef437895173b14e19 volatile definer \
-                 search_path=pg_catalog, pg_temp"
-            }
-            Self::CheckCtid => {
-                "0ae9e6a6ce15bbccd62022e1c12cbd8b96eef5e99599f05d93c39cd2855ab9f7 volatile"
-            }
-        }
-    }
-
     pub(super) fn is_intact(self, table: &Parent) -> bool {
         self.installed_revision(table).is_some()
     }
@@ -83,8 +67,7 @@ impl FixedFunction {
             return Some(stored.revision);
         }
         // A function that has only lost its comment is intact too. The upgrade restores that.
-        let is_known = found == self.checksum_in_version_0_6() || found == self.marker().checksum;
-        is_known.then_some(0)
+        (found == self.marker().checksum).then_some(0)
     }
 }
 
@@ -105,20 +88,13 @@ pub(crate) fn has_outdated_guard(table: &Parent) -> bool {
 }
 
 pub(super) fn has_intact_guard(objects: &OwnObjects, state: &GuardState) -> bool {
-    let stored = match state.revision {
-        0 => format!("{} volatile definer", state.checksum),
-        _ => state.checksum.clone(),
-    };
     let function = objects.function(&objects.names.guard());
-    function.map(checksum_of) == Some(stored)
+    function.is_some_and(|function| checksum_of(function) == state.checksum)
 }
 
 pub(super) fn has_intact_day_function(objects: &OwnObjects, state: &GuardState) -> bool {
-    // Version 0.6 stored no checksum, and wrote the same text as this program.
-    let stored = state.day_checksum.clone();
-    let stored = stored.unwrap_or_else(|| day_checksum(state.open));
     let function = objects.function(&objects.names.day_function());
-    function.map(checksum_of) == Some(stored)
+    function.is_some_and(|function| checksum_of(function) == state.day_checksum)
 }
 
 /// Whether the function behind the default of `inbox_day` differs from what the guard's state
@@ -180,19 +156,6 @@ mod tests {
         function.comment = Some(marker::encode(&FunctionMarker { revision, checksum }));
     }
 
-    /// Gives the guard the state that version 0.6 stores.
-    fn downgrade_guard(facts: &mut Facts) {
-        let checksum = facts.function("guard").checksum.clone();
-        let state = GuardState {
-            version: 2,
-            revision: 0,
-            checksum,
-            day_checksum: None,
-            ..facts.table.guard_state().unwrap()
-        };
-        facts.function("guard").comment = Some(marker::encode(&state));
-    }
-
     #[test]
     fn a_function_that_matches_its_stored_checksum_is_intact_whatever_its_text() {
         for inbox in [Facts::guarded(), Facts::by_message_id()] {
@@ -222,10 +185,10 @@ mod tests {
     }
 
     #[test]
-    fn an_older_guard_is_upgraded_unless_it_needs_a_repair_or_maintenance_is_paused() {
+    fn an_older_function_is_upgraded_unless_the_guard_needs_a_repair_or_maintenance_is_paused() {
         const REPAIR: &str = "repair the guard trigger";
         cases! {
-            given facts = Facts::guarded().with(downgrade_guard);
+            given facts = Facts::guarded().with(|facts| install_other(facts, "keep_key", 0));
             check facts.plan();
 
             unchanged() => UPGRADE;
@@ -240,7 +203,7 @@ mod tests {
 
     #[test]
     fn a_filter_in_another_format_is_rebuilt_without_a_deduplication_gap() {
-        let mut facts = Facts::guarded().with(downgrade_guard);
+        let mut facts = Facts::guarded();
         facts.change_guard(|state| state.signature = state.signature.replace("format", "former"));
 
         assert_eq!(facts.defects(), [Defect::Guard(GuardDefect::Renamed)]);

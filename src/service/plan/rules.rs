@@ -185,8 +185,6 @@ mod tests {
                 => "a column of the message key was renamed";
             facts.role("billing").name = id("invoices") =>
                 "record the login role of each consumer role";
-            facts.change_policy(|stored| stored.version -= 1)
-                => "the policy was stored by an earlier version of inboxd";
             facts.table.policy_comment = Some(reformatted)
                 => "the stored policy was edited by hand";
         }

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use super::{Sql, ddl::comments, key_sql, sql};
 use crate::service::inbox::{
     Column, Defect, Identifier, Inbox, Key, MissingAccess, Partition, QualifiedName,
-    SessionSetting, Stage,
+    SessionSetting, Stage, marker,
 };
 
 /// Returns the statements that fix a defect. Empty if a run repairs it, or if SQL cannot.
@@ -16,6 +16,9 @@ pub(crate) fn cure(defect: &Defect, inbox: &QualifiedName) -> Vec<Sql> {
             inbox,
             name
         )],
+        Defect::OldVersion { guard, policy } => {
+            replace_old_state(inbox, guard.as_ref(), policy.as_ref())
+        }
         Defect::MissingKey { key, tables } => tables
             .iter()
             .map(|day| deduplicate_and_add_key(day, key))
@@ -44,6 +47,28 @@ pub(crate) fn cure(defect: &Defect, inbox: &QualifiedName) -> Vec<Sql> {
         // A run repairs the other defects, or their remedy needs a decision by the operator.
         _ => Vec::new(),
     }
+}
+
+/// Discards the guard's state, so that a run installs a new guard. The policy only needs another
+/// version number, because its fields have kept their meaning.
+fn replace_old_state(
+    inbox: &QualifiedName,
+    guard: Option<&QualifiedName>,
+    policy: Option<&(Identifier, String)>,
+) -> Vec<Sql> {
+    let mut statements = Vec::new();
+    if let Some(guard) = guard {
+        statements.push(sql!("comment on function {guard}() is null", guard));
+    }
+    if let Some((column, comment)) = policy {
+        statements.push(sql!(
+            "comment on column {inbox}.{column} is {comment}",
+            inbox,
+            column,
+            comment = marker::with_oldest_version(comment),
+        ));
+    }
+    statements
 }
 
 pub(crate) fn grant_create(schema: &str, role: &Identifier) -> Sql {

@@ -1,4 +1,4 @@
-//! The functions of an earlier version are replaced quietly, and those of a later one are refused.
+//! An inbox of an earlier version is taken over quietly. One that is newer or too old is refused.
 
 use chrono::TimeDelta;
 use serde_json::{Value, json};
@@ -11,38 +11,53 @@ use crate::support::{
 
 /// A restore gives each partition a new oid and new transaction ids. inboxd would notice that and
 /// rebuild the filter, which an upgrade in place gives it no reason to do. So this replaces the
-/// recorded values with those that version 0.6 would have recorded here, and changes nothing else.
-const UNDO_EFFECTS_OF_RESTORE: &str = "
+/// recorded values with those that version 0.7 would have recorded here, and changes nothing else.
+const UNDO_EFFECTS_OF_RESTORE: &str = r#"
     update inboxd.partitions set table_oid = name::regclass::oid;
-    do $$ begin
-        execute format('comment on function inboxd_partitions.inbox_guard() is %L', regexp_replace(
-            obj_description('inboxd_partitions.inbox_guard'::regproc, 'pg_proc'),
-            '\"attachments\":[^]]*.',
-            '\"attachments\":' || (
-                select json_agg(format('%s:%s/%s', inhrelid, pg_inherits.xmin, pg_trigger.xmin))
-                from pg_inherits join pg_trigger on tgrelid = inhrelid and tgname = 'inboxd_guard'
-                where inhparent = 'inbox'::regclass
-            )));
-    end $$";
+    update pg_description
+    set description = regexp_replace(description, '(?<="table_version" ?: ?")[^"]*', (
+        select format('%s:%s', attrelid, xmin) from pg_attribute
+        where attrelid = 'inbox'::regclass and attname = 'ctid'))
+    where objoid in ('inbox_guard'::regproc, 'inbox_day'::regproc);
+    update pg_description
+    set description = regexp_replace(description, '\[.*\]', (
+        select json_agg(format('%s:%s/%s', inhrelid, pg_inherits.xmin, pg_trigger.xmin))::text
+        from pg_inherits join pg_trigger on tgrelid = inhrelid and tgname = 'inboxd_guard'
+        where inhparent = 'inbox'::regclass))
+    where objoid = 'inbox_day'::regproc"#;
 
-/// The names of the inboxes' functions that no transaction has replaced since the restore.
+/// The names of the outdated functions that no transaction has replaced yet.
 const OLD_FUNCTIONS: &str = "
-    select array(select proname::text from pg_proc join restored using (oid)
-                 where pg_proc.xmin = restored.version order by 1)";
+    select array(select proname::text from pg_proc join outdated using (oid)
+                 where pg_proc.xmin = outdated.version order by 1)";
 
-/// The guarded inbox `inbox` and the UUIDv7 inbox `events`, as version 0.6 has left them. Each has
-/// the messages 1 to 30, and no maintenance is due.
-async fn inboxes_of_version_0_6() -> Scenario {
+/// The guarded inbox `inbox` and the UUIDv7 inbox `events`, as version 0.7 has left them. The
+/// first has the messages 1 to 3, and no maintenance is due.
+async fn inboxes_of_version_0_7() -> Scenario {
     let scenario = Scenario::empty().await;
     scenario.server.clock.step(TimeDelta::hours(49));
-    let dump = include_str!("../fixtures/version_0_6.sql");
+    let dump = include_str!("../fixtures/version_0_7.sql");
     scenario.app.psql(dump).await.unwrap();
-    scenario.app.execute(UNDO_EFFECTS_OF_RESTORE).await;
+    scenario.admin.execute(UNDO_EFFECTS_OF_RESTORE).await;
+    scenario
+}
 
-    let note_functions = "create table restored as select oid, xmin as version from pg_proc
-        where pronamespace = 'inboxd_partitions'::regnamespace";
+/// An inbox whose functions are due for an upgrade, except for the two of the guard.
+async fn outdated_inbox() -> Scenario {
+    let scenario = Scenario::inbox_with(&["--keep-while=topic = 'open'"]).await;
+    for function in ["inbox_keep_key", "inbox_note_change", "inbox_check_ctid"] {
+        outdate(&scenario, function).await;
+    }
+    let note_functions = "create table outdated as select oid, xmin as version from pg_proc
+        where pronamespace = 'inboxd_partitions'::regnamespace
+          and proname not in ('inbox_guard', 'inbox_day')";
     scenario.app.execute(note_functions).await;
     scenario
+}
+
+async fn outdate(scenario: &Scenario, function: &str) {
+    let revision = format!(r#""revision":{}"#, guard_state(scenario).await["revision"]);
+    edit_comment(scenario, function, &revision, r#""revision":0"#).await;
 }
 
 async fn old_functions(scenario: &Scenario) -> Vec<String> {
@@ -71,8 +86,8 @@ async fn assert_history_has_no_warning(scenario: &Scenario) {
 }
 
 #[tokio::test]
-async fn the_inboxes_of_version_0_6_are_taken_over_under_traffic_with_their_filter() {
-    let scenario = inboxes_of_version_0_6().await;
+async fn the_inboxes_of_version_0_7_are_taken_over_under_traffic_with_their_filter() {
+    let scenario = inboxes_of_version_0_7().await;
     let filter = guard_state(&scenario).await["filter"].take();
     assert_eq!(scenario.problems().await, [""; 0]);
 
@@ -81,36 +96,55 @@ async fn the_inboxes_of_version_0_6_are_taken_over_under_traffic_with_their_filt
     let init = scenario.ok(&["init", "--json"]).await;
     traffic.assert_exact(&scenario.app).await;
 
-    let mut steps = init.steps();
-    steps.sort();
-    let expected = [
-        "record_attachments inbox",
-        "store_policy events",
-        "store_policy inbox",
-        "upgrade events",
-        "upgrade inbox",
-    ];
-    assert_eq!(steps, expected);
+    assert_eq!(init.steps(), [""; 0]);
     assert_eq!(init.json()["status"]["problems"], json!([]));
-    assert_eq!(old_functions(&scenario).await, [""; 0]);
     assert_eq!(guard_state(&scenario).await["filter"], filter);
     check_filter(&scenario.admin).await.unwrap();
-    for number in [1, 11, 21] {
+
+    // The next night copies the filter.
+    scenario.skip_days(1);
+    assert_eq!(scenario.run().await.done("reset_guard"), [""; 0]);
+    check_filter(&scenario.admin).await.unwrap();
+    for number in 1..=3 {
         assert_eq!(scenario.deliver(number).await, Ok(0));
     }
-
-    // Version 0.6 finds that the policies and the guard are newer.
-    let newer = r#"select count(*) from pg_description where description ~ '"version":3'"#;
-    assert_eq!(scenario.app.value::<i64>(newer).await, 3);
-
-    assert_eq!(scenario.run().await.steps(), [""; 0]);
     assert_history_has_no_warning(&scenario).await;
 }
 
 #[tokio::test]
 #[ignore = "slow"]
+async fn an_inbox_that_is_too_old_is_left_alone_until_the_remedy_is_followed() {
+    for kind in ["--partition-by=inbox_day", "--partition-by=message_id"] {
+        let scenario = Scenario::inbox_with(&[kind, "--retention=1d", "--removal-delay=0s"]).await;
+        scenario.live_days(1).await;
+        let downgrade = r#"update pg_description
+            set description = replace(description, '"version":3', '"version":2')
+            where description like 'Managed by inboxd%'"#;
+        scenario.admin.execute(downgrade).await;
+        scenario.skip_days(3);
+
+        let before = scenario.admin.schema(&[]).await;
+        for command in ["run", "init --inbox=inbox", "repair", "adopt --yes"] {
+            let arguments = Vec::from_iter(command.split(' '));
+            let output = scenario.inboxd(&arguments).run().await;
+            assert_eq!(output.code, Some(1), "{output:?}");
+            assert!(format!("{output:?}").contains("too old"), "{output:?}");
+        }
+        assert_eq!(scenario.admin.schema(&[]).await, before);
+
+        assert_eq!(scenario.inboxd(&["status"]).run().await.code, Some(2));
+        scenario.follow_remedy().await;
+        assert_eq!(scenario.deliver(1).await, Ok(0));
+        let status = scenario.run().await.json()["status"].take();
+        assert_eq!(status["problems"], json!([]));
+        assert_eq!(status["inboxes"][0]["retention_days"], 1);
+    }
+}
+
+#[tokio::test]
+#[ignore = "slow"]
 async fn the_upgrade_waits_for_the_end_of_a_pause() {
-    let scenario = inboxes_of_version_0_6().await;
+    let scenario = outdated_inbox().await;
     scenario.ok(&["pause", "--for=1h"]).await;
     let before = scenario.admin.schema(&[]).await;
     scenario.ok(&["init"]).await;
@@ -124,7 +158,7 @@ async fn the_upgrade_waits_for_the_end_of_a_pause() {
 
 #[tokio::test]
 async fn an_upgrade_that_fails_is_a_warning_and_leaves_the_old_functions_in_use() {
-    let scenario = inboxes_of_version_0_6().await;
+    let scenario = outdated_inbox().await;
     let refuse = "create function refuse() returns event_trigger language plpgsql
             as $$ begin raise 'no new functions'; end $$;
         create event trigger refuse on ddl_command_start when tag in ('create function')
@@ -141,7 +175,7 @@ async fn an_upgrade_that_fails_is_a_warning_and_leaves_the_old_functions_in_use(
 #[tokio::test]
 #[ignore = "slow"]
 async fn an_upgrade_neither_hides_a_changed_function_nor_compiles_an_edited_condition() {
-    let scenario = inboxes_of_version_0_6().await;
+    let scenario = outdated_inbox().await;
     let damage = "alter function inboxd_partitions.inbox_keep_key security definer;
         do $$ begin
             execute format('comment on column inbox.inbox_day is %L',
@@ -173,13 +207,7 @@ async fn an_unfinished_undo_stays_pinned_through_the_upgrade_and_can_be_complete
     scenario.inboxd(&undo).run().await.fails(1, "no drop");
     scenario.admin.execute("drop event trigger refuse").await;
 
-    let state = guard_state(&scenario).await;
-    let revision = format!(r#""revision":{}"#, state["revision"]);
-    edit_comment(&scenario, "inbox_keep_key", &revision, r#""revision":0"#).await;
-    // Revision 0 has recorded only the checksum of the body.
-    edit_comment(&scenario, "inbox_guard", &revision, r#""revision":0"#).await;
-    edit_comment(&scenario, "inbox_guard", " volatile definer", "").await;
-
+    outdate(&scenario, "inbox_keep_key").await;
     assert_eq!(scenario.run().await.done("upgrade"), ["inbox"]);
     assert_eq!(guard_state(&scenario).await["is_pinned"], true);
     scenario.ok(&undo).await;

@@ -16,10 +16,6 @@ pub(crate) struct Relation {
     pub(crate) grants: Vec<Grant>,
     /// The partition bound as PostgreSQL prints it: `FOR VALUES FROM (…) TO (…)`.
     pub(crate) bound: Option<String>,
-    /// The partition's oid and the `xmin` of its `pg_inherits` row, which changes with each attach.
-    pub(crate) attach_version: String,
-    /// The `xmin` of the partition's guard trigger, which changes when it is disabled or enabled.
-    pub(crate) guard_version: Option<String>,
     pub(crate) is_detach_pending: bool,
     /// Whether the partition is itself partitioned, as an adopted table may be.
     pub(crate) is_partitioned: bool,
@@ -64,12 +60,6 @@ impl Relation {
     /// inboxd's comment on the partition, parsed. `None` if it is missing or was edited.
     pub(crate) fn marker(&self) -> Option<PartitionMarker> {
         PartitionMarker::parse(self.comment.as_ref()?)
-    }
-
-    /// The partition's version, as [`Attachment::version`] is that of a table with rows.
-    pub(crate) fn attachment(&self) -> String {
-        let guard_version = self.guard_version.as_deref().unwrap_or_default();
-        format!("{}/{guard_version}", self.attach_version)
     }
 
     /// The name and the type of each column.

@@ -67,9 +67,8 @@ pub(crate) async fn build_next(session: &mut Session, inbox: &Inbox) -> Result<(
         buckets: next.buckets,
         until: next.until,
         table_version: Some(guard.parent.table_version.clone()),
-        attachments: Vec::new(),
         latest_day,
-        stored_segments: next.segments,
+        segments: next.segments,
         missing_buckets: base.map_or(0, |base| base.missing_buckets),
     });
     statements.extend(guard.save_sql());
@@ -303,7 +302,7 @@ fn kept_sql(names: &ObjectNames, base: Option<&Filter>, next: &NextFilter) -> Sq
                from {base} as base where base.bucket = {bucket} offset 0
              ) as known",
             kept = segment_sql::kept(next),
-            ends = segment_sql::read_ends(base.segments().len()),
+            ends = segment_sql::read_ends(base.segments.len()),
             base = names.filter(base.number),
             bucket,
         )

@@ -104,7 +104,7 @@ impl Guard {
 
         let functions = self.functions_sql();
         self.state.checksum = guard_checksum(&functions.to_string());
-        self.state.day_checksum = Some(day_checksum(self.state.open));
+        self.state.day_checksum = day_checksum(self.state.open);
         vec![functions, self.state_comment_sql()]
     }
 
