@@ -11,9 +11,10 @@ const BUCKET_SIZE: i64 = 128;
 /// The filter grows above this average. The margin keeps noise from causing that.
 const FULL_BUCKET_SIZE: i64 = BUCKET_SIZE * 3 / 2;
 
-/// Above this average, the filter grows whatever that costs. With a lower value, more copies would
-/// pile up over a long retention. With a higher one, the buckets would overflow sooner.
-const CROWDED_BUCKET_SIZE: i64 = BUCKET_SIZE * 3;
+/// Above this average of fingerprints, which includes the copies, a full filter grows whatever that
+/// costs. A split makes no bucket smaller, and only halves the rate at which it fills. Each further
+/// doubling of the messages then adds 96 fingerprints, which leaves room for 50 billion messages.
+const CROWDED_FINGERPRINTS: i64 = 600;
 
 /// A merge leaves at most this many fingerprints in an average bucket. One has room for 1,900.
 const MAX_MERGED_FINGERPRINTS: i64 = 1_500;
@@ -88,7 +89,9 @@ impl Contents<'_> {
         let doubled = buckets * 2;
         let bytes =
             self.fingerprints_in(doubled) * BYTES_PER_FINGERPRINT + doubled * BYTES_PER_BUCKET;
-        bytes <= messages * MAX_BYTES_PER_MESSAGE || messages > buckets * CROWDED_BUCKET_SIZE
+        let is_full = messages > buckets * FULL_BUCKET_SIZE;
+        let is_crowded = self.fingerprints_in(buckets) > buckets * CROWDED_FINGERPRINTS;
+        bytes <= messages * MAX_BYTES_PER_MESSAGE || (is_full && is_crowded)
     }
 
     fn may_merge_into(&self, buckets: i64) -> bool {
@@ -337,6 +340,43 @@ mod tests {
         model.live(10, 7, 1_570_000);
         let (_, fingerprints) = model.live(3_650, 3_650, 1_570_000);
         assert!(fingerprints <= 1_700, "{fingerprints}");
+    }
+
+    /// The daily messages of exponential and of linear growth from 1,000 to `last_rate`.
+    fn growth_curves(days: u32, last_rate: f64) -> [Vec<i64>; 2] {
+        let progress = (0..=days).map(|day| f64::from(day) / f64::from(days));
+        let exponential = |progress: f64| (1e3 * (last_rate / 1e3).powf(progress)) as i64;
+        let linear = |progress: f64| (1e3 + last_rate * progress) as i64;
+        [
+            progress.clone().map(exponential).collect(),
+            progress.map(linear).collect(),
+        ]
+    }
+
+    #[test]
+    fn steady_growth_overflows_no_bucket_and_its_copies_expire() {
+        for (retention_days, days, last_rate) in [
+            (1, 30, 1e8),
+            (7, 14, 1e8),
+            (30, 30, 1e8),
+            (90, 30, 1e7),
+            (90, 90, 1e7),
+            (90, 180, 1e8),
+            (365, 120, 1e8),
+        ] {
+            let case = format!("{retention_days} days, {last_rate} a day after {days} days");
+            for rates in growth_curves(days, last_rate) {
+                let mut model = Model::default();
+                model.live(retention_days, retention_days, 1_000);
+                let afterwards = vec![last_rate as i64; 2 * retention_days as usize + 2];
+                for rate in [rates, afterwards].concat() {
+                    let (_, fingerprints) = model.live(1, retention_days, rate);
+                    // The fullest of a million buckets has about 200 more than the average.
+                    assert!(fingerprints <= 1_700, "{case}: {fingerprints}");
+                }
+                assert!(model.bytes_per_message() <= 7, "{case}");
+            }
+        }
     }
 
     #[test]
