@@ -1,4 +1,4 @@
--- control_schema: the owner, version and tables of the schema inboxd. No row if it does not exist.
+-- control_schema: the owner, version and objects of the schema inboxd. No row if it does not exist.
 select
   json_build_object(
     'name', pg_get_userbyid(nspowner),
@@ -13,6 +13,12 @@ select
     where refclassid = 'pg_namespace'::regclass and refobjid = pg_namespace.oid
       and classid = 'pg_class'::regclass
   ) as tables,
+  array(
+    select format('%s(%s)', proname, oidvectortypes(proargtypes))
+    from pg_depend join pg_proc on pg_proc.oid = objid
+    where refclassid = 'pg_namespace'::regclass and refobjid = pg_namespace.oid
+      and classid = 'pg_proc'::regclass
+  ) as functions,
   -- Missing primary keys indicate a restore in progress, which creates them after loading the rows.
   exists (select from pg_constraint where connamespace = pg_namespace.oid and contype = 'p')
     as has_keys

@@ -18,6 +18,28 @@ async fn runs_and_commands_need_no_sequence_of_the_control_schema() {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
+async fn each_dropped_function_or_table_of_the_control_schema_is_reported_and_restored() {
+    let scenario = Scenario::inbox().await;
+    let complete = scenario.admin.schema(&["--schema=inboxd"]).await;
+    let objects = "select array(select pg_describe_object(classid, objid, 0) from pg_depend
+        where refobjid = 'inboxd'::regnamespace order by 1)";
+    let objects: Vec<String> = scenario.app.value(objects).await;
+    assert!(objects.concat().contains("register_consumer"));
+
+    for (object, command) in objects.iter().zip(["run", "init"].into_iter().cycle()) {
+        let statement = format!("drop {object} cascade");
+        scenario.app.execute(&statement).await;
+        let status = scenario.inboxd(&["status"]).run().await;
+        assert!(status.stdout.contains("incomplete"), "{object}: {status:?}");
+
+        scenario.ok(&[command]).await;
+        let restored = scenario.admin.schema(&["--schema=inboxd"]).await;
+        assert_eq!(restored, complete, "{object}");
+    }
+}
+
+#[tokio::test]
 async fn init_issues_no_ddl_if_nothing_is_missing_or_maintenance_is_paused() {
     let scenario = Scenario::empty().await;
     scenario.admin.execute("create role workers").await;

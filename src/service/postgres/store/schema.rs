@@ -31,6 +31,8 @@ const TABLES: [&str; 8] = [
     "webhooks",
 ];
 
+const FUNCTIONS: [&str; 2] = ["next_id(regclass)", "register_consumer(regclass, text)"];
+
 #[derive(Deserialize)]
 pub(super) struct ControlSchema {
     pub(super) owner: Owner,
@@ -39,6 +41,7 @@ pub(super) struct ControlSchema {
     /// The last migration, or `None` if the comment does not name it.
     version: Option<i64>,
     tables: Vec<String>,
+    functions: BTreeSet<String>,
     has_keys: bool,
 }
 
@@ -87,7 +90,9 @@ impl ControlSchema {
     }
 
     pub(super) fn is_complete(&self) -> bool {
-        self.version == Some(latest_version()) && TABLES.iter().all(|table| self.has_table(table))
+        self.version == Some(latest_version())
+            && TABLES.iter().all(|table| self.has_table(table))
+            && FUNCTIONS.iter().all(|name| self.functions.contains(*name))
     }
 
     fn has_table(&self, table: &str) -> bool {
