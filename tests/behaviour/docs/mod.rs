@@ -2,4 +2,5 @@
 
 mod dependencies;
 mod reference;
+mod replay;
 mod structure;
