@@ -22,7 +22,15 @@ columns as materialized (
 ),
 constraints as materialized (
   select oid, contype, convalidated, conindid,
-    coalesce((select conname from pg_constraint where oid = own.conparentid), conname) as name
+    coalesce(
+      (select conname from pg_constraint where oid = own.conparentid),
+      -- pg_upgrade to PostgreSQL 18 names each not-null constraint after its own table.
+      (select conname from pg_constraint
+       where own.contype = 'n' and contype = 'n'
+         and conrelid = (select inhparent from pg_inherits where inhrelid = own.conrelid limit 1)
+         and pg_get_constraintdef(oid) = pg_get_constraintdef(own.oid)),
+      conname
+    ) as name
   from pg_constraint as own
   where conrelid = (select oid from source) and contype <> 't'
     -- A foreign key to a partitioned table has a further row for each of those partitions.

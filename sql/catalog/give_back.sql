@@ -20,7 +20,10 @@ inherited_constraint as (
   from inbox
   join pg_constraint as wanted on wanted.conrelid = inbox.oid
   join pg_constraint as own on own.conrelid = day and own.contype = wanted.contype
-    and (own.conparentid = wanted.oid or own.contype <> 'f' and own.conname = wanted.conname)
+    and (own.conparentid = wanted.oid or own.contype <> 'f' and own.conname = wanted.conname
+      -- pg_upgrade to PostgreSQL 18 names each not-null constraint after its own table.
+      or own.contype = 'n' and pg_get_constraintdef(own.oid) = pg_get_constraintdef(wanted.oid)
+        and pg_get_constraintdef(own.oid) <> 'NOT NULL inbox_day')
 ),
 inherited_column as (
   select wanted.attname as name, wanted.attstorage, wanted.attcompression,
@@ -75,7 +78,7 @@ select
     from inherited_constraint where obj_description(own_oid, 'pg_constraint') is not null
     union all
     select format('alter table %s rename constraint %I to %I', inbox.name, own_name, conname)
-    from inherited_constraint where contype = 'f' and own_name <> conname
+    from inherited_constraint where contype in ('f', 'n') and own_name <> conname
     union all
     -- A day that was created after a check is `not valid` has a valid copy of it.
     select format('alter table %s drop constraint %I, add constraint %2$I %s',

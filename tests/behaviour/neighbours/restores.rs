@@ -145,7 +145,7 @@ async fn a_consumer_cannot_pass_as_a_restore() {
 
 #[tokio::test]
 #[ignore = "needs PostgreSQL 18 from conda-forge, so tests/all runs it as a part of its own"]
-async fn pg_upgrade_to_postgresql_18_keeps_every_message() {
+async fn pg_upgrade_to_postgresql_18_keeps_every_message_and_the_undo() {
     let old = templates().await;
     for template in ["ordinary", "postgres"] {
         let subject = Subject::copy(&old, template, &format!("from_{template}")).await;
@@ -172,5 +172,9 @@ async fn pg_upgrade_to_postgresql_18_keeps_every_message() {
             scenario.skip_days(1);
         }
         assert_restored(&subject, "pg_upgrade").await;
+        if subject.is_inbox {
+            subject.inboxd(&["adopt", "--undo"]).await.success();
+            assert!(subject.admin.is_inbox_ordinary().await);
+        }
     }
 }
