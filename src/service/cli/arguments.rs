@@ -157,8 +157,8 @@ pub(super) enum Command {
     /// Acknowledge a problem, so that it is no longer reported.
     ///
     /// You can acknowledge lost messages, messages that were processed twice, a policy change that
-    /// removes more data, or the warning about a publication. If a lost message is delivered again,
-    /// it is processed a second time.
+    /// removes more data, or the warning about a publication or a unique index. If a lost message
+    /// is delivered again, it is processed a second time.
     ///
     /// Acknowledge a publication only if all of its readers ignore the inbox. If a reader such as
     /// Debezium uses the rows of the inbox, follow the steps in docs/replication.md instead.
@@ -172,6 +172,7 @@ pub(super) enum Command {
        inboxd acknowledge [OPTIONS] --clock
        inboxd acknowledge [OPTIONS] --doubled
        inboxd acknowledge [OPTIONS] --policy
+       inboxd acknowledge [OPTIONS] --index <NAME>
        inboxd acknowledge [OPTIONS] --publication <NAME>")]
     Acknowledge(Acknowledge),
     /// Reinstall the guard trigger and rebuild the duplicate filter.
@@ -400,28 +401,33 @@ pub(super) struct OnDay {
 #[derive(Args)]
 pub(super) struct Acknowledge {
     /// The days, in UTC, whose messages have been lost.
-    #[arg(value_name = "YYYY-MM-DD", required_unless_present_any = ["clock", "doubled", "policy", "publication"])]
+    #[arg(value_name = "YYYY-MM-DD")]
+    #[arg(required_unless_present = "warning", conflicts_with = "warning")]
     pub(super) days: Vec<Day>,
 
     /// Confirm that the clocks are correct. A retention period that a wrong clock has dated in the
     /// future then starts now.
-    #[arg(long, conflicts_with_all = ["days", "doubled", "policy", "publication"])]
+    #[arg(long, group = "warning")]
     pub(super) clock: bool,
 
     /// Dismiss the warning that messages were processed twice, or that inboxd could not count such
     /// messages.
-    #[arg(long, conflicts_with_all = ["days", "publication"])]
+    #[arg(long, group = "warning")]
     pub(super) doubled: bool,
 
     /// Dismiss the warning that a policy change removes more data. Expired partitions are still
     /// kept until the removal delay has passed.
-    #[arg(long, conflicts_with_all = ["days", "doubled", "publication"])]
+    #[arg(long, group = "warning")]
     pub(super) policy: bool,
 
     /// Dismiss the warning about this publication. Do this only if all of its readers ignore the
     /// inbox.
-    #[arg(long, value_name = "NAME", conflicts_with = "days")]
+    #[arg(long, value_name = "NAME", group = "warning")]
     pub(super) publication: Option<String>,
+
+    /// Dismiss the warning that this unique index has not changed the message key.
+    #[arg(long, value_name = "NAME", group = "warning")]
+    pub(super) index: Option<String>,
 
     #[command(flatten)]
     choice: Choice,

@@ -199,6 +199,13 @@ async fn acknowledge(context: &Context, options: &Acknowledge) -> Result<Output>
         return Output::new(&json!({ "inbox": inbox, "publication": publication }), text);
     }
 
+    if let Some(name) = &options.index {
+        let index = Identifier(name.clone());
+        let inbox = acknowledge::index(context, &index).await?;
+        let text = format!("Dismissed the warning about the index {index} of {inbox}.");
+        return Output::new(&json!({ "inbox": inbox, "index": index }), text);
+    }
+
     let days = &options.days;
     let inbox = acknowledge::lost_days(context, days).await?;
     let text = format!(

@@ -1,12 +1,13 @@
 //! `inboxd acknowledge`: an operator accepts that messages are lost or doubled, or confirms a change
-//! of the policy, that the clocks are right, or that a publication's readers ignore the inbox. Health
-//! checks then stop reporting the problem.
+//! of the policy, a unique index, the clocks, or that a publication's readers ignore the inbox.
+//! Health checks then stop reporting the problem.
 
 use crate::clock;
 use crate::service::{
     error::{Error, Result},
     format,
     inbox::{Day, Identifier, Inbox, Partition, QualifiedName, Stage},
+    inspect::wider_indexes,
     postgres::{
         Role, Script, Sql, Store, advisory_locks, catalog, change_policy,
         ddl::comments,
@@ -97,6 +98,31 @@ pub(crate) async fn publication(
     ];
     session.execute_as(&parent.owner, statements).await?;
     Ok(parent.name)
+}
+
+/// Stops the warning that an index has not changed the message key, and returns the inbox's name.
+pub(crate) async fn index(context: &Context, index: &Identifier) -> Result<QualifiedName> {
+    let (mut session, inbox) = context.open_inbox().await?;
+    let name = inbox.name();
+    if !wider_indexes(&inbox).contains(&index) {
+        let text = format!("{name} has no warning about an index named {index}");
+        return Err(Error::not_found(text));
+    }
+
+    let mut stored = inbox
+        .parent
+        .stored_policy()
+        .ok_or_else(|| change_policy::unreadable_policy_error(name))?;
+    stored.acknowledged_indexes.insert(index.clone());
+    let statements = vec![
+        comments::replace_policy_sql(&inbox.parent, &stored),
+        context.event_sql(
+            Some(name),
+            format!("acknowledge the index {index} of {name}"),
+        ),
+    ];
+    session.execute_as(&inbox.parent.owner, statements).await?;
+    Ok(name.clone())
 }
 
 /// Ends the warning that a change of the policy lets more data go, and returns the inbox's name.

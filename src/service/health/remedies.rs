@@ -224,7 +224,11 @@ fn advice(defect: &Defect, inbox: &QualifiedName, inboxd: &Command) -> Option<St
             "In an inbox, only the message key can be unique",
         ),
         Defect::BeforeTriggers(triggers) | Defect::AfterTriggers(triggers) => {
-            advice_on_foreign_objects("trigger", triggers, IN_CONSUMER)
+            let hint = format!(
+                "{IN_CONSUMER}. A trigger that is only for updates can stay if it lists your own \
+                 columns after UPDATE OF"
+            );
+            advice_on_foreign_objects("trigger", triggers, &hint)
         }
         Defect::Rules(rules) => advice_on_foreign_objects("rule", rules, IN_CONSUMER),
         Defect::DayConstraints(constraints) => advice_on_foreign_objects(
@@ -367,6 +371,29 @@ pub(super) fn publication_problem(
              {acknowledge}, but do so only if every reader of the publication ignores the inbox \
              and skips unknown tables."
         ))
+}
+
+pub(super) fn wider_index_problem(inbox: &Inbox, name: &Identifier, inboxd: &Command) -> Problem {
+    let undo = inboxd.with("adopt --undo").with_inbox(inbox.name());
+    let acknowledge = inboxd
+        .with("acknowledge --index")
+        .with(format::shell_word(&name.0))
+        .with_inbox(inbox.name());
+
+    Problem::warning(
+        Kind::ForeignIndex,
+        "a new unique index has not changed the message key",
+    )
+    .detail(format!(
+        "The message key is still {}. A message with a stored key is skipped as a duplicate, \
+             even if it differs in another column of the index {name}.",
+        inbox.key
+    ))
+    .remedy(format!(
+        "To change the message key, remove the index {name}, convert the inbox back with \
+             {undo}, replace the table's unique key, and adopt the table again with the new key. \
+             If the key is meant to stay, dismiss this warning with {acknowledge}."
+    ))
 }
 
 /// Formats the sentence of a remedy that asks the operator to run these statements.

@@ -10,7 +10,7 @@ use crate::service::{
     error::{Error, ErrorKind},
     format,
     inbox::{Defect, Inbox, QualifiedName},
-    inspect::{UnusableTable, risky_publications},
+    inspect::{UnusableTable, risky_publications, wider_indexes},
     plan::Phase,
     postgres::{
         RunRecord,
@@ -49,7 +49,8 @@ pub(super) struct Evidence {
 /// 4. The clocks of database and host differ, or the database has no inbox.
 /// 5. The table has a defect, or redeliveries of some stored messages violate a constraint, but
 ///    each message is still processed once.
-/// 6. A subscriber cannot follow a publication, and nobody has acknowledged that.
+/// 6. A subscriber cannot follow a publication, or a unique index is wider than the message key,
+///    and nobody has acknowledged that.
 /// 7. An undo has begun and is not complete.
 /// 8. An exposure has doubled messages or their count has failed, until that is acknowledged.
 /// 9. The server is short of connections.
@@ -117,6 +118,9 @@ fn problems_of_inbox(inbox: &Inbox, evidence: &Evidence, inboxd: &Command) -> Ve
     problems.extend(lock_or_stall_problem(inbox, evidence));
     for (name, risk) in risky_publications(inbox) {
         problems.push(remedies::publication_problem(inbox, name, risk, inboxd));
+    }
+    for name in wider_indexes(inbox) {
+        problems.push(remedies::wider_index_problem(inbox, name, inboxd));
     }
     problems.extend(read_only_problem(observation, &problems));
     if let Some(failure) = evidence.failed_inserts.get(inbox.name()) {

@@ -30,6 +30,9 @@ pub(crate) struct StoredPolicy {
     /// The publications that an operator has confirmed as safe, so inboxd does not warn about them.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub(crate) acknowledged_publications: BTreeSet<Identifier>,
+    /// The unique indexes that an operator has confirmed are not meant to widen the message key.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub(crate) acknowledged_indexes: BTreeSet<Identifier>,
     /// It is stored as `shortened`, whichever of the settings has changed.
     #[serde(rename = "shortened")]
     pub(crate) loosening: Option<Loosening>,
@@ -69,6 +72,7 @@ impl StoredPolicy {
             other_keys: 0,
             logins: BTreeMap::new(),
             acknowledged_publications: BTreeSet::new(),
+            acknowledged_indexes: BTreeSet::new(),
             loosening: None,
             changed_at: None,
             removed_until: Bound::Min,

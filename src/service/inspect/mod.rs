@@ -10,6 +10,7 @@ mod object_privileges;
 mod partitions;
 mod properties;
 mod subscribers;
+mod wider_indexes;
 
 pub(crate) use self::{
     defects::{check_layout, trigger_and_rule_defects},
@@ -22,4 +23,5 @@ pub(crate) use self::{
     object_privileges::{functions_with_wrong_privileges, relations_with_wrong_privileges},
     properties::adjustments,
     subscribers::{SubscriberRisk, publications_of, risky_publications},
+    wider_indexes::wider_indexes,
 };
