@@ -1,7 +1,9 @@
 -- breaking_functions: the functions and procedures with a statement that would fail on an inbox.
 select coalesce(json_agg(distinct jsonb_build_object('name', name, 'kind', kind)), '[]')
 from (
-  select oid::regprocedure::text as name, text
+  select oid::regprocedure::text as name, text collate "default",
+    prolang = (select oid from pg_language where lanname = 'sql')
+      and prorettype <> 'void'::regtype as has_fixed_result
   from pg_proc
   cross join coalesce(pg_get_function_sqlbody(oid), prosrc) as body
   cross join lateral (
@@ -11,7 +13,7 @@ from (
     select regexp_replace(body, $pattern$'|\$\w*\$|\|\|$pattern$, ' ', 'g')
     where body ~* '\mexecute\M'
   ) as variant (text)
-  where oid >= 16384 and probin is null and proname <> 'inboxd_watch' and body ~* 'ctid|conflict'
+  where oid >= 16384 and probin is null and proname <> 'inboxd_watch' and body ~* {SUSPECT}
   offset 0  -- most functions end here, before the costly patterns
 ) as sent
 cross join lateral ({breaking_kinds}) as breaking

@@ -1,15 +1,17 @@
 -- breaking_kinds: the ways in which the SQL in `sent.text` would fail once a table is an inbox.
+-- `sent.has_fixed_result` says whether the columns of its result must stay as they are.
 -- It is a lateral subquery, for the watch and for the dry run alike.
 select kind
-from concat(
-  '\M\s*(?:only\M\s*)?(?:(?:(?:"[^"]*"|\w+)\s*\.\s*)?"?',
-  regexp_replace(lower({schema}), '\W', '.', 'g'), '"?\s*\.\s*)?"?',
-  regexp_replace(lower({table}), '\W', '.', 'g'), '"?(?![\w.])(.*)'
-) as table_and_rest
--- The patterns would take seconds on a large batch. Its values are in the middle, and are left out.
--- The text of a function is read whole.
+from regexp_replace(lower({schema}), '((?=[[:ascii:]])\W)+', '\\W*', 'g') as schema_name
+cross join regexp_replace(lower({table}), '((?=[[:ascii:]])\W)+', '\\W*', 'g') as table_name
+-- A text whose parentheses are balanced, up to a depth of eight.
+cross join concat(repeat('(?:[^()]|\(', 8), '[^()]*', repeat('\))*', 8)) as balanced
+
+-- 1. The patterns would take seconds on a large batch. Its values are in the middle, and are left
+--    out. The text of a function is read whole.
 cross join lateral (
-  select sent.text where octet_length(sent.text) <= 8000 or {is_function}
+  select sent.text
+  where (octet_length(sent.text) <= 8000 or {is_function}) and sent.text ~* table_name
   union all
   select case when length(rest) <= 8000 then rest else left(rest, 4000) || right(rest, 4000) end
   from (
@@ -19,21 +21,54 @@ cross join lateral (
   ) as without_literals (rest)
   where octet_length(sent.text) > 8000 and not {is_function}
 ) as short (text)
--- Comments and literals may contain any word.
+
+-- 2. Remove comments, literals and quotes, put one space around each word, and give the table the
+--    name `inboxd_table`. The result looks like ` insert into inboxd_table ( id , topic ) `.
 cross join regexp_replace(lower(short.text), $pattern$(?x)
-  --[^\n]* | /\*(?:[^*]|\*+[^*/])*\*+/ | \me'(?:[^'\\]|\\.)*' | '[^']*'
+  --[^\n]* | /\*(?:[^*]|\*+[^*/])*\*+/ | \me'(?:[^'\\]|\\.)*' | '[^']*' | "
   | \$\$(?:[^$]|\$[^$])*\$\$ | \$[a-z_]\w*\$(?:[^$]|\$[^a-z_])*\$[a-z_]\w*\$
 $pattern$, ' ', 'g') as code
--- A conflict clause belongs to the last insert before it, which may be into another table.
-cross join string_to_table(regexp_replace(code, '\minsert\s+into\M', ';\&', 'g'), ';') as part
-cross join substring(part from '\minsert\s+into' || table_and_rest) as inserting
+cross join regexp_replace(' ' || code || ' ', '[(),;*]|::', ' \& ', 'g') as padded
+cross join regexp_replace(regexp_replace(padded, '\s+', ' ', 'g'), ' ?\. ?', '.', 'g') as words
 cross join regexp_replace(
-  substring(part from '\m(?:update|delete\s+from|merge\s+into)' || table_and_rest),
-  '\morder\s+by\s+[\w."]*ctid|\mreturning\M[^)]*', '', 'g'
-) as changing
+  words, format('(?: only)? (?:(?:\S+\.)?%s\.)?%s(?= |\.\*)', schema_name, table_name),
+  ' inboxd_table', 'g'
+) as renamed
+cross join string_to_table(renamed, ';') as command
+
+-- 3. Look for each kind.
 cross join lateral (
-  select case when inserting ~ '\mdo\s+update\M' then 'upsert' else 'conflict_target' end
-  where inserting ~ '\mon\s+conflict\s*(\(|on\s+constraint\M)'
+  -- `on conflict` and `returning` belong to the last write before them, which may be to another
+  -- table.
+  select unnest(array[
+    case when write ~ ' on conflict (\(|on constraint )' then
+      case when write ~ ' do update ' then 'upsert' else 'conflict_target' end
+    end,
+    case when substring(write from ' returning ' || balanced) ~ '(?<! as )\m[xc]m(in|ax)\M' then
+      'system_column'
+    end
+  ])
+  from string_to_table(
+    regexp_replace(command, ' (?:insert|merge) into | delete from |[()] update \w', ';\&', 'g'), ';'
+  ) as write
+  where write ~ '^ (insert into inboxd_table|merge into inboxd_table .* then insert) '
+
   union all
-  select 'ctid' where changing ~ '\mctid\M' and changing !~ '\mtableoid\M'
+  select 'ctid'
+  from regexp_replace(
+    substring(command from ' (?:update|delete from|merge into) inboxd_table .*'),
+    ' order by [\w.]*ctid| returning [^)]*', '', 'g'
+  ) as changing
+  where changing ~ '\mctid\M' and changing !~ '\mtableoid\M'
+
+  union all
+  select 'all_columns' where command ~ ' copy (binary )?inboxd_table from '
+
+  union all
+  -- The head of a PL/pgSQL loop is a statement of its own.
+  select kind
+  from regexp_split_to_table(command, '\mloop\M') as step, lateral ({star_kinds}) as star
+  where step ~ ' returning .*\*| (from|join|,|table|::) inboxd_table '
+    and (sent.has_fixed_result or step ~ ' return query | insert into .* (select|table) ')
 ) as found_kind (kind)
+where kind is not null

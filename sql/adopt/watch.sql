@@ -2,15 +2,32 @@
 -- which an adoption would break. It stores nothing else. Sequences serve for that, because they
 -- need no commit, never make one consumer wait for another, and work in prepared transactions.
 create or replace function {function}() returns trigger
-language plpgsql security definer set search_path = pg_catalog, pg_temp as $body$
+language plpgsql security definer
+set search_path = pg_catalog, pg_temp set plan_cache_mode = force_generic_plan set jit = off
+as $body$
 declare
   prefix constant text := quote_ident({schema}) || '.inboxd_watch_';
   counter constant text := prefix || case tg_op when 'INSERT' then 'inserts' else 'others' end;
+  sender bigint;
   caller text;
+  sent   record;
+  stays  boolean;
 begin
+  sender := quote_ident(coalesce(nullif(current_setting('role'), 'none'), session_user))::regrole;
+
+  -- A row trigger that returned null would skip the consumer's update, so always return `new`.
   if current_setting('application_name') = 'inboxd' then
-    return null;
+    return new;
+  elsif tg_name = 'inboxd_watch_key_update' then
+    perform setval(prefix || 'key_update', sender);
+    return new;
+  elsif tg_name = 'inboxd_watch_partition_move' then
+    execute format('select %s from (select ($1).*) as updated',
+      pg_get_partition_constraintdef(tg_relid)) into stays using new;
+    perform setval(prefix || 'partition_move', sender) where not stays;
+    return new;
   end if;
+
   -- `nextval` would change the consumer's lastval(). Without it, the counts are approximate.
   perform setval(counter, coalesce(pg_sequence_last_value(counter), 0) + 1);
 
@@ -19,12 +36,10 @@ begin
   -- sql/partitions/check_ctid.sql.
   get diagnostics caller = pg_context;
   caller := coalesce(substring(caller from e'\n(.*)'), current_query());
-  perform setval(prefix || breaking.kind, (
-    select oid::bigint from pg_roles
-    where rolname = coalesce(nullif(current_setting('role'), 'none'), session_user)
-  ))
-  from (
-    select text from (
+  for sent in
+    select text collate "default",
+      exists (select from pg_prepared_statements where statement = text) as has_fixed_result
+    from (
       select caller
       union all
       select statement from pg_cursors where caller is distinct from current_query()
@@ -35,16 +50,15 @@ begin
       union all
       select coalesce(pg_get_function_sqlbody(oid), prosrc) from pg_proc
       where caller is distinct from current_query()
-        -- The planner evaluates this in any case, which would take long for a large statement.
         and proname = any (regexp_split_to_array(left(caller, 4000), '[^[:alnum:]_]+')::name[])
         and prolang = (select oid from pg_language where lanname = 'sql')
     ) as source (text)
-    where text ~* '\mctid\M|\mconflict\s*(\(|on\M|/\*|--)'
-    offset 0  -- most statements end here, before the costly patterns
-  ) as sent
-  cross join lateral ({breaking_kinds}) as breaking;
-  return null;
+    where text ~* {SUSPECT}
+  loop
+    perform setval(prefix || kind, sender) from ({breaking_kinds}) as breaking;
+  end loop;
+  return new;
 exception when others then
-  return null;  -- the watch must never make a consumer's statement fail
+  return new;  -- the watch must never make a consumer's statement fail
 end
 $body$

@@ -162,6 +162,11 @@ select
   array(select name from attribute where not is_type_usable) as inaccessible_columns,
   array(select name from attribute where is_partition_time) as time_columns,
   array(
+    select distinct attname from tree
+    join pg_depend on classid = 'pg_class'::regclass and objid = tree.oid and deptype = 'i'
+    join pg_attribute on attrelid = objid and attnum = objsubid
+  ) as partition_columns,
+  array(
     select to_json(index) from index
     where is_unique and is_valid
       and indrelid in (source.oid, (select max(oid) from tree where is_leaf))

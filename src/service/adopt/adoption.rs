@@ -132,7 +132,7 @@ impl Adoption {
     ) -> Result<()> {
         let source = Source::read(session, table).await?;
         let visibility = Visibility::read(session, &source).await?;
-        let search = self.statement_search();
+        let search = self.statement_search(table);
         if let Some(schema) = visibility.schema() {
             plan.report
                 .add(search.find_in_statistics(session, schema).await?);
@@ -182,9 +182,11 @@ impl Adoption {
             return Ok(None);
         };
 
+        let key = choose_key(table, &source, &self.key, &self.invocation).ok();
+        let search = self.statement_search(table);
         let watch = self.watch_on(table);
         let traffic = watch
-            .observe(session, &source, &self.statement_search(), length, progress)
+            .observe(session, &source, key.as_ref(), &search, length, progress)
             .await?;
         Ok(Some(traffic))
     }
@@ -330,9 +332,9 @@ impl Adoption {
         Command::for_database(&self.context.database)
     }
 
-    fn statement_search(&self) -> Search<'_> {
+    fn statement_search<'a>(&self, table: &'a Parent) -> Search<'a> {
         Search {
-            table: &self.name,
+            table,
             partition_by: self.settings.partition_by.unwrap_or_default(),
             is_overridden: self.ignores_statements,
         }
@@ -481,7 +483,7 @@ impl Adoption {
                 "the message key of {} is {found}, and cannot be changed",
                 self.name
             ),
-            "Leave out --key",
+            refusals::key_change_hint(table, &self.undo_command()),
         ))
     }
 

@@ -12,7 +12,7 @@ use strum::{IntoStaticStr, VariantArray};
 use super::{facts::Source, report::Finding};
 use crate::service::{
     error::{ErrorKind, Result},
-    inbox::{Identifier, PartitionBy, QualifiedName},
+    inbox::{Identifier, Parent, PartitionBy, QualifiedName},
     postgres::{Role, Session, Sql, sql, sql_file},
 };
 
@@ -20,7 +20,11 @@ use crate::service::{
 /// being in use only if its number of calls grows within this time.
 const SAMPLE_TIME: Duration = Duration::from_secs(3);
 
-/// The kinds that `sql/adopt/breaking_kinds.sql` recognises.
+/// A cheap pattern that every breaking text matches. It spares most texts the costly patterns.
+pub(super) const SUSPECT: &str = r"(?x) \m(ctid | [xc]m(in|ax) | copy | table)\M
+    | \mconflict \s* (\( | on\M | /\* | --) | (^|[^/(]) \* ($|[^/])";
+
+/// The watch's row triggers find the last two kinds, and `sql/adopt/breaking_kinds.sql` the others.
 #[derive(
     Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Deserialize, IntoStaticStr, VariantArray,
 )]
@@ -30,6 +34,11 @@ pub(super) enum BreakingKind {
     ConflictTarget,
     Upsert,
     Ctid,
+    SystemColumn,
+    AllColumns,
+    PreparedStar,
+    KeyUpdate,
+    PartitionMove,
 }
 
 /// The calls of one kind of statement by one role.
@@ -65,7 +74,7 @@ pub(super) enum Visibility<'a> {
 
 /// The search for statements that would break one table.
 pub(super) struct Search<'a> {
-    pub(super) table: &'a QualifiedName,
+    pub(super) table: &'a Parent,
     pub(super) partition_by: PartitionBy,
     /// Whether the operator has chosen to adopt although such statements are in use.
     pub(super) is_overridden: bool,
@@ -73,10 +82,10 @@ pub(super) struct Search<'a> {
 
 impl BreakingKind {
     pub(super) fn is_insert(self) -> bool {
-        match self {
-            Self::ConflictTarget | Self::Upsert => true,
-            Self::Ctid => false,
-        }
+        matches!(
+            self,
+            Self::ConflictTarget | Self::Upsert | Self::SystemColumn
+        )
     }
 
     fn description(self) -> &'static str {
@@ -84,6 +93,14 @@ impl BreakingKind {
             Self::ConflictTarget => "an insert with a conflict target, such as `on conflict (id)`",
             Self::Upsert => "an upsert (`on conflict … do update`)",
             Self::Ctid => "a delete or an update that selects rows by `ctid`",
+            Self::SystemColumn => "an insert that returns `xmin`, `xmax`, `cmin` or `cmax`",
+            Self::AllColumns => {
+                "a statement that relies on the number of columns, such as `insert … select *` or \
+                 `copy` without a column list"
+            }
+            Self::PreparedStar => "a prepared statement that returns `*`",
+            Self::KeyUpdate => "an update that changes the message key",
+            Self::PartitionMove => "an update that moves a row to another partition",
         }
     }
 
@@ -101,6 +118,20 @@ impl BreakingKind {
                 "This statement fails on an inbox. If it belongs to a cleanup job, stop that job, \
                  because inboxd removes the expired rows. Otherwise, select the rows by their key"
             }
+            Self::SystemColumn => {
+                "This statement fails on an inbox. Remove that column from `returning`. With \
+                 `on conflict do nothing`, a message is new if the insert returns a row"
+            }
+            Self::AllColumns => {
+                "The new column inbox_day breaks this statement. List the columns explicitly"
+            }
+            Self::PreparedStar => {
+                "The new column inbox_day makes this statement fail until it is prepared again, \
+                 which behind PgBouncer requires `RECONNECT`. List the columns explicitly"
+            }
+            Self::KeyUpdate | Self::PartitionMove => {
+                "This statement fails on an inbox. Delete the row and insert a new one instead"
+            }
         }
     }
 }
@@ -114,19 +145,32 @@ pub(super) enum Text {
 
 /// Returns the query that recognises the breaking statements on one table in a text.
 pub(super) fn breaking_kinds_sql(table: &QualifiedName, text: Text) -> Sql {
+    let is_function = text == Text::Function;
     sql!(
         sql_file!("adopt/breaking_kinds"),
         schema = table.schema,
         table = table.name,
-        is_function = text == Text::Function,
+        is_function,
+        star_kinds = sql!(sql_file!("adopt/star_kinds"), is_function),
     )
 }
 
 impl Search<'_> {
-    /// Whether this kind of statement would fail on the inbox. A UUIDv7 inbox has a real key, so it
-    /// accepts conflict targets and upserts.
+    /// Whether this kind of statement would fail on the inbox.
     pub(super) fn breaks(&self, kind: BreakingKind) -> bool {
-        self.partition_by == PartitionBy::InboxDay || !kind.is_insert()
+        // A UUIDv7 inbox has a real key, and no additional column.
+        let is_guarded = self.partition_by == PartitionBy::InboxDay;
+        match kind {
+            BreakingKind::Ctid | BreakingKind::SystemColumn => true,
+            BreakingKind::ConflictTarget
+            | BreakingKind::Upsert
+            | BreakingKind::KeyUpdate
+            | BreakingKind::PartitionMove => is_guarded,
+            // An interrupted adoption may have added the column already.
+            BreakingKind::AllColumns | BreakingKind::PreparedStar => {
+                is_guarded && self.table.day_column().is_none()
+            }
+        }
     }
 
     /// The finding for a statement that a role is sending now.
@@ -152,7 +196,8 @@ impl Search<'_> {
     pub(super) async fn find_in_functions(&self, session: &mut Session) -> Result<Vec<Finding>> {
         let query = sql!(
             sql_file!("adopt/breaking_functions"),
-            breaking_kinds = breaking_kinds_sql(self.table, Text::Function),
+            breaking_kinds = breaking_kinds_sql(&self.table.name, Text::Function),
+            SUSPECT,
         );
         let functions: Vec<FunctionUse> = session.fetch_value(&Role::Login, query).await?;
 
@@ -205,15 +250,17 @@ impl Search<'_> {
             r"select coalesce(json_agg(result), '[]') from (
                 select pg_get_userbyid(userid) as role, kind, sum(calls) as count
                 from (
-                  select userid, calls, query as text from {schema}.pg_stat_statements
+                  select userid, calls, query as text, false as has_fixed_result
+                  from {schema}.pg_stat_statements
                   where dbid = (select oid from pg_database where datname = current_database())
-                    and query ~* 'ctid|conflict' and query !~* '^\s*(create|explain)\M|\minboxd\.'
+                    and query ~* {SUSPECT} and query !~* '^\s*(create|explain)\M|\minboxd\.'
                   offset 0
                 ) as sent, lateral ({kinds}) as breaking
                 group by 1, 2 order by 1, 2
               ) as result",
             schema,
-            kinds = breaking_kinds_sql(self.table, Text::Statement),
+            kinds = breaking_kinds_sql(&self.table.name, Text::Statement),
+            SUSPECT,
         );
         let mut calls: Vec<Calls> = session.fetch_value(&Role::Login, query).await?;
         calls.retain(|calls| self.breaks(calls.kind));

@@ -19,6 +19,8 @@ pub(super) struct Source {
     pub(super) inaccessible_columns: Vec<Identifier>,
     /// The dates and times by which the table is partitioned.
     pub(super) time_columns: Vec<Identifier>,
+    /// All columns that decide a row's partition, at any level and also within expressions.
+    pub(super) partition_columns: Vec<Identifier>,
     /// The unique indexes of the table and of its newest partition.
     pub(super) unique_indexes: Vec<Index>,
     /// The statements that give another table of this name the same unique keys, with their names.

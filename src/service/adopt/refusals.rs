@@ -10,6 +10,7 @@ use crate::service::{
     inbox::{DAY_COLUMN, Defect, Identifier, Key, Parent, PartitionBy, Settings, TableObject},
     inspect,
     postgres::{remedy_sql, sql},
+    run::command::Command,
 };
 
 /// The largest table that can be partitioned by its ids. The attach reads it while inserts wait.
@@ -160,7 +161,26 @@ fn explain_defect(defect: &Defect) -> Finding {
         // The other defects need no wording of their own before an adoption.
         other => other.to_string(),
     };
-    Finding::refusal(cause, MOVE_TO_CONSUMER)
+    if matches!(defect, Defect::Rules(_)) {
+        return Finding::refusal(cause, MOVE_TO_CONSUMER);
+    }
+    let remedy = format!(
+        "{MOVE_TO_CONSUMER}. You can keep a trigger that is only for updates, such as one that \
+         sets `updated_at`, if you create it with `update of <columns>`"
+    );
+    Finding::refusal(cause, remedy)
+}
+
+/// The hint for a `--key` that differs from the key of an inbox.
+pub(super) fn key_change_hint(inbox: &Parent, undo: &Command) -> String {
+    // A UUIDv7 inbox has no undo.
+    if !inbox.is_guarded() {
+        return "Leave out --key".into();
+    }
+    format!(
+        "Leave out --key. To use another key, convert the inbox back with {undo}, replace the \
+         table's unique key, and adopt the table again"
+    )
 }
 
 pub(super) fn list_names(objects: &[TableObject]) -> String {

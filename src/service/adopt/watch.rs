@@ -1,9 +1,9 @@
-//! The watch: a statement trigger that shows how consumers use a table, whatever privileges our
+//! The watch: temporary triggers that show how consumers use a table, whatever privileges our
 //! role has. It runs before an adoption, to find statements that would break, and after it, to
 //! confirm that inserts go on.
 //!
-//! A watch that was left behind is harmless. Its trigger has a deadline, and the next command that
-//! changes anything removes it.
+//! A watch that was left behind is harmless. Its triggers have a deadline, and the next command
+//! that changes anything removes it.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -12,7 +12,7 @@ use strum::VariantArray;
 use tokio::time::{Instant, sleep};
 
 use super::{
-    breaking_statements::{BreakingKind, Search, Text, breaking_kinds_sql},
+    breaking_statements::{BreakingKind, SUSPECT, Search, Text, breaking_kinds_sql},
     facts::Source,
     report::{Finding, Report},
     step::AdoptionStep,
@@ -20,16 +20,20 @@ use super::{
 };
 use crate::service::{
     error::{ErrorKind, Result},
-    inbox::{Identifier, Parent, QualifiedName},
+    inbox::{Identifier, Key, Parent, QualifiedName},
     postgres::{
         Database, Role, Session, Sql, advisory_locks, catalog,
         ddl::{grants, lock_limits::SHORT_LOCK_TIMEOUT},
-        sql, sql_file,
+        key_sql, sql, sql_file,
     },
 };
 
-/// The name of the trigger and of its function, which is in the table's schema.
+/// The name of the statement trigger and of its function, which is in the table's schema.
 pub(super) const NAME: &str = "inboxd_watch";
+
+// The names of the row triggers, by which `sql/adopt/watch.sql` tells them apart.
+const KEY_TRIGGER: &str = "inboxd_watch_key_update";
+const MOVE_TRIGGER: &str = "inboxd_watch_partition_move";
 
 pub(super) const DEFAULT_LENGTH: Duration = Duration::from_secs(60);
 
@@ -59,10 +63,13 @@ pub(super) struct Watch<'a> {
     pub(super) lock_timeout: Duration,
 }
 
-/// The statements that the watch's trigger fires for.
+/// The statements that the watch's triggers fire for.
 #[derive(Clone, Copy)]
-enum Events {
-    AllChanges,
+enum Events<'a> {
+    AllChanges {
+        key: Option<&'a Key>,
+        partition_key: Option<&'a Key>,
+    },
     Inserts,
 }
 
@@ -82,11 +89,17 @@ impl Watch<'_> {
         &self,
         session: &mut Session,
         source: &Source,
+        key: Option<&Key>,
         search: &Search<'_>,
         length: Duration,
         progress: &impl Fn(&str),
     ) -> Result<Traffic> {
-        self.install(session, Events::AllChanges, length).await?;
+        let partition_key = Key::new(self.table, &source.partition_columns);
+        let events = Events::AllChanges {
+            key,
+            partition_key: partition_key.as_ref(),
+        };
+        self.install(session, events, length).await?;
         let seconds = length.as_secs();
         progress(&format!(
             "observe the consumers' statements for {seconds} s (--watch)"
@@ -168,30 +181,59 @@ impl Watch<'_> {
         Ok(traffic)
     }
 
-    /// Installs the trigger. It switches itself off a little after `length`.
-    async fn install(&self, session: &mut Session, events: Events, length: Duration) -> Result<()> {
-        let now = catalog::server_state(session).await?.now;
+    /// Installs the triggers. They switch themselves off a little after `length`.
+    async fn install(
+        &self,
+        session: &mut Session,
+        events: Events<'_>,
+        length: Duration,
+    ) -> Result<()> {
+        let deadline = catalog::server_state(session).await?.now + length + DEADLINE_MARGIN;
+        let is_active = sql!("clock_timestamp() < {deadline}", deadline);
+
+        let mut triggers = Vec::new();
         let events = match events {
-            Events::AllChanges => sql!("insert or update or delete"),
+            Events::AllChanges { key, partition_key } => {
+                triggers.extend(self.row_trigger_sql(KEY_TRIGGER, key, &is_active));
+                triggers.extend(self.row_trigger_sql(MOVE_TRIGGER, partition_key, &is_active));
+                sql!("insert or update or delete")
+            }
             Events::Inserts => sql!("insert"),
         };
-        let trigger = sql!(
+        triggers.push(sql!(
             "create or replace trigger inboxd_watch after {events} on {table}
-when (clock_timestamp() < {deadline}) execute function {function}()",
+when ({is_active}) execute function {function}()",
             events,
             table = self.table.name,
-            deadline = now + length + DEADLINE_MARGIN,
+            is_active,
             function = self.function_name(),
-        );
+        ));
 
         let step = AdoptionStep::exclusive(
             "add the temporary trigger that observes statements",
             self.table,
             self.lock_timeout,
             self.create_objects_sql(),
-            vec![trigger],
+            triggers,
         );
         step.apply(session, self.table).await
+    }
+
+    /// Creates a trigger for the rows whose `key` changes. It is a `before` trigger, because
+    /// `after update` does not fire for a row that changes its partition.
+    fn row_trigger_sql(&self, name: &str, key: Option<&Key>, is_active: &Sql) -> Option<Sql> {
+        let key = key?;
+        Some(sql!(
+            "create or replace trigger {name} before update of {columns} on {table} for each row
+when ({is_active} and record_image_ne(row({old}), row({new}))) execute function {function}()",
+            name = Identifier(name.into()),
+            columns = key.names(),
+            table = self.table.name,
+            is_active,
+            old = key_sql::fields(key, "old"),
+            new = key_sql::fields(key, "new"),
+            function = self.function_name(),
+        ))
     }
 
     /// The statements that create the trigger's function, and the sequences in which it counts.
@@ -212,6 +254,7 @@ when (clock_timestamp() < {deadline}) execute function {function}()",
             function,
             schema = table.schema,
             breaking_kinds = breaking_kinds_sql(table, Text::Statement),
+            SUSPECT,
         ));
         statements.push(grants::revoke_all_on_function_sql(&function));
         statements
@@ -237,13 +280,13 @@ when (clock_timestamp() < {deadline}) execute function {function}()",
         session.fetch_one(&owner, query).await
     }
 
-    /// Removes the trigger, its function and its sequences.
+    /// Removes the triggers, their function and the sequences. `cascade` drops the row triggers.
     async fn uninstall(&self, session: &mut Session) -> Result<()> {
         let table = &self.table.name;
         let remove = vec![
             sql!("drop trigger if exists inboxd_watch on {table}", table),
             sql!(
-                "drop function if exists {name}()",
+                "drop function if exists {name}() cascade",
                 name = self.function_name()
             ),
             sql!(
@@ -319,9 +362,9 @@ fn explain_no_insert(length: Duration) -> Finding {
         ),
         format!(
             "Choose an observation period that is longer than your consumers' longest pause, such \
-             as `--watch {longer_minutes}m`. If you have checked yourself that your consumers use \
-             no conflict target, no upsert and no `ctid`, skip the observation period with \
-             `--watch 0s`"
+             as `--watch {longer_minutes}m`. If you have checked yourself that your consumers send \
+             none of the failing statements in docs/differences.md, skip the observation period \
+             with `--watch 0s`"
         ),
     )
 }

@@ -213,3 +213,31 @@ async fn a_uuidv7_inbox_keeps_the_name_and_the_kind_of_its_key() {
     scenario.live_days(1).await;
     assert_eq!(scenario.problems().await, [""; 0]);
 }
+
+#[tokio::test]
+async fn a_trigger_that_stamps_updates_is_accepted_once_it_lists_its_columns() {
+    let scenario = table_with_a_message().await;
+    let function = "create function stamp() returns trigger language plpgsql
+        as 'begin new.done_at := now(); return new; end'";
+    let trigger = "create or replace trigger stamp before update on inbox
+        for each row execute function stamp()";
+    scenario
+        .app
+        .execute(&format!("{function}; {trigger}"))
+        .await;
+    adopt(&scenario, &["--dry-run"])
+        .await
+        .fails(1, "`update of <columns>`");
+
+    scenario
+        .app
+        .execute(&trigger.replace("update", "update of topic"))
+        .await;
+    scenario.ok(&["adopt", "--yes"]).await;
+    scenario.live_days(2).await;
+    let is_stamped = "select done_at is not null from inbox";
+    assert_eq!(scenario.deliver(1).await, Ok(0));
+    assert!(!scenario.app.value::<bool>(is_stamped).await);
+    scenario.app.execute("update inbox set topic = ''").await;
+    assert!(scenario.app.value::<bool>(is_stamped).await);
+}

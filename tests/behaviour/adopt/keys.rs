@@ -93,3 +93,40 @@ async fn a_second_key_of_the_application_must_be_accepted_and_can_be_dropped_as_
         .await;
     assert_eq!(deliver("e").await, Ok(1));
 }
+
+#[tokio::test]
+async fn a_wider_unique_index_is_a_warning_that_says_how_to_change_the_key() {
+    let scenario = Scenario::empty().await;
+    let table = "create table inbox (id int primary key, topic text, unique (topic, id))";
+    scenario.app.execute(table).await;
+    scenario.ok(&["adopt", "--yes"]).await;
+    let harmless = "alter table inbox add consumer text not null;
+        create unique index narrow on inbox (id, inbox_day) include (consumer)";
+    scenario.app.execute(harmless).await;
+    assert_eq!(scenario.problems().await, [""; 0]);
+
+    for (name, column) in [("wide", "consumer"), ("folded", "lower(consumer)")] {
+        let migration = format!("create unique index {name} on inbox ({column}, id, inbox_day)");
+        scenario.app.execute(&migration).await;
+        let status = scenario.inboxd(&["status", "--json"]).run().await.json();
+        let problem = &status["problems"][0];
+        assert_eq!(problem["severity"], "warning", "{status}");
+        paste(&scenario, problem["remedy"].as_str().unwrap(), "--index").await;
+        scenario.run().await;
+        assert_eq!(scenario.problems().await, [""; 0]);
+    }
+
+    let adopt = ["adopt", "--yes", "--key=consumer,id"];
+    let refused = scenario.inboxd(&adopt).run().await;
+    scenario
+        .app
+        .execute("drop index narrow, wide, folded")
+        .await;
+    paste(&scenario, &refused.stderr, "--undo").await;
+    let migration = "alter table inbox drop topic, drop constraint inbox_pkey,
+        add primary key (consumer, id)";
+    scenario.app.execute(migration).await;
+    scenario.ok(&adopt).await;
+    let both = "insert into inbox values (1, 'mail'), (1, 'billing') on conflict do nothing";
+    assert_eq!(attempt(&scenario.app, both).await, Ok(2));
+}

@@ -9,6 +9,7 @@ mod undo_compares;
 mod undo_twin;
 mod undo_under_load;
 mod watch;
+mod writes;
 
 use crate::support::scenario::{Scenario, attempt, insert};
 
