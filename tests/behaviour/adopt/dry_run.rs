@@ -103,6 +103,10 @@ const REFUSALS: &[(&str, &str)] = &[
 async fn a_refusal_has_its_reason_is_that_of_the_dry_run_and_changes_nothing() {
     let scenario = Scenario::empty().await;
     for (rest, reason) in REFUSALS {
+        let is_new_syntax = reason.contains("nulls not distinct") || reason.contains("row filter");
+        if is_new_syntax && scenario.admin.lacks(reason, 15).await {
+            continue;
+        }
         scenario
             .app
             .execute(&format!(

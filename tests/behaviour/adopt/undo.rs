@@ -349,9 +349,16 @@ async fn a_row_that_a_worker_has_locked_moves_after_its_commit_and_keeps_the_upd
 #[ignore = "slow"]
 async fn a_publication_follows_the_table_in_both_directions() {
     let scenario = table_with_a_message().await;
-    let publish = "create publication feed for table inbox (message_id, topic) where (topic <> '')
-        with (publish = 'insert', publish_via_partition_root)";
-    scenario.admin.execute(publish).await;
+    let selection = if scenario.admin.lacks("a publication's row filter", 15).await {
+        ""
+    } else {
+        "(message_id, topic) where (topic <> '')"
+    };
+    let publish = format!(
+        "create publication feed for table inbox {selection}
+         with (publish = 'insert', publish_via_partition_root)"
+    );
+    scenario.admin.execute(&publish).await;
     let before = scenario.admin.schema(&["-N", "inboxd*"]).await;
     let adopt = ["adopt", "--yes", "--subscribers-ready"];
     scenario
@@ -362,8 +369,7 @@ async fn a_publication_follows_the_table_in_both_directions() {
 
     let as_superuser =
         async |arguments: &[&str]| scenario.inboxd_as("postgres", arguments).run().await;
-    let published = "select string_agg(concat(tablename, attnames, rowfilter), ',')
-        from pg_publication_tables";
+    let published = "select string_agg(entry::text, ',') from pg_publication_tables as entry";
     let expected: String = scenario.app.value(published).await;
     as_superuser(&adopt).await.success();
     assert_eq!(scenario.app.value::<String>(published).await, expected);
@@ -379,8 +385,7 @@ async fn a_publication_follows_the_table_in_both_directions() {
 async fn an_undo_does_not_read_the_old_rows_while_no_other_day_has_any() {
     let scenario = table_with_a_message().await;
     let rows_read = async |table: &str| -> i64 {
-        // A session reports its statistics when it ends.
-        scenario.admin.wait_for_end_of_inboxd().await;
+        scenario.admin.wait_for_statistics_of_inboxd().await;
         let query = format!("select pg_stat_get_tuples_returned('{table}'::regclass)");
         scenario.admin.value(&query).await
     };

@@ -112,8 +112,7 @@ async fn status(scenario: &Scenario) -> Value {
 
 /// How often the daily partitions have been scanned, by their day.
 async fn scans(scenario: &Scenario) -> BTreeMap<NaiveDate, i64> {
-    // A session reports its scans before it ends.
-    scenario.admin.wait_for_end_of_inboxd().await;
+    scenario.admin.wait_for_statistics_of_inboxd().await;
     let query = r"select to_date(right(relname, 10), 'YYYY_MM_DD'), seq_scan + idx_scan
                   from pg_stat_user_tables where relname ~ '^inbox_\d{4}_\d\d_\d\d$'";
     let rows = sqlx::query_as(query).fetch_all(&scenario.admin.pool).await;

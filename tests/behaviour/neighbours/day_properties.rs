@@ -82,6 +82,9 @@ async fn a_published_inbox_gets_the_full_identity_unless_that_would_refuse_its_u
         ("primary key (message_id))", "(message_id, inbox_day)", "d"),
     ] {
         let scenario = Scenario::empty().await;
+        if !columns.is_empty() && scenario.admin.lacks("published columns", 15).await {
+            continue;
+        }
         let table = format!("create table inbox (message_id uuid not null, topic text, {rest}");
         scenario.app.execute(&table).await;
         scenario.ok(&["adopt", "--yes", "--retention=2d"]).await;

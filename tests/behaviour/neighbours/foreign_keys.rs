@@ -72,7 +72,13 @@ async fn a_foreign_key_to_the_inbox_does_not_hold_up_the_writers_of_its_table() 
     scenario.skip_days(1);
     let order = "insert into orders values (null)";
     let open = scenario.open_transaction(order).await;
-    assert!(scenario.run_beside(order).await.failures()[0].contains("has a transaction open"));
+    let run = scenario.run_beside(order).await;
+    // In PostgreSQL 14, an attach does not lock the referencing table against writes.
+    if scenario.admin.major_version().await == 14 {
+        assert_eq!(run.done("create").len(), 1);
+        return;
+    }
+    assert!(run.failures()[0].contains("has a transaction open"));
     commit(open).await;
     assert_eq!(scenario.run().await.done("create").len(), 1);
 }

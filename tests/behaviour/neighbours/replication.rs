@@ -214,6 +214,10 @@ async fn each_publication_that_a_subscriber_cannot_follow_is_named_until_it_is_a
             "deletes",
         ),
     ] {
+        if definition.contains("in schema") && scenario.admin.lacks("a published schema", 15).await
+        {
+            continue;
+        }
         let name = format!("feed_{}", definition.len());
         scenario
             .admin

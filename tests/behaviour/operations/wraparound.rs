@@ -59,6 +59,7 @@ async fn a_busy_server_gets_a_freeze_of_yesterday_until_it_has_the_advised_value
     let ages =
         "select max(age(relfrozenxid)) from pg_class where relname ~ '^inbox_2027_03_0[13]$'";
     assert!(scenario.app.value::<i32>(ages).await < 5_000);
+    scenario.admin.wait_for_statistics_of_inboxd().await;
     assert_eq!(scenario.run().await.steps(), [""; 0]);
 
     let value = advice(&scenario).await[0]["value"].as_i64().unwrap();

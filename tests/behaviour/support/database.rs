@@ -1,5 +1,7 @@
 //! A database of a test, and the statements, scripts and dumps that tests run on it.
 
+use std::io::Write;
+
 use sqlx::postgres::{PgConnectOptions, PgPool, PgPoolOptions};
 use sqlx::{AssertSqlSafe, ConnectOptions, PgConnection};
 
@@ -142,6 +144,31 @@ impl Database {
     pub(crate) async fn wait_for_end_of_inboxd(&self) {
         let ended = "select from pg_stat_activity having every(application_name <> 'inboxd')";
         self.wait_for(ended).await;
+    }
+
+    /// Waits until the statistics show the work of inboxd's sessions, which report it as they end.
+    pub(crate) async fn wait_for_statistics_of_inboxd(&self) {
+        self.wait_for_end_of_inboxd().await;
+        // PostgreSQL 14 answers from a file that may be 500 ms old.
+        if self.major_version().await == 14 {
+            tokio::time::sleep(std::time::Duration::from_millis(510)).await;
+        }
+    }
+
+    pub(crate) async fn major_version(&self) -> i32 {
+        self.value("select current_setting('server_version_num')::int / 10000")
+            .await
+    }
+
+    /// Whether the server is older than the version that introduced a feature. If so, this reports
+    /// the case as not run, even if the test's output is captured.
+    pub(crate) async fn lacks(&self, feature: &str, since_version: i32) -> bool {
+        let is_older = self.major_version().await < since_version;
+        if is_older {
+            let note = format!("NOT RUN: a case with {feature} needs PostgreSQL {since_version}\n");
+            std::io::stderr().write_all(note.as_bytes()).unwrap();
+        }
+        is_older
     }
 
     /// Whether the table `inbox` is an ordinary one.
