@@ -383,6 +383,7 @@ impl Run {
                 retry: failure.retry,
             }),
             Reason::ChangeHasFailed
+            | Reason::JustFrozen
             | Reason::JustAttached
             | Reason::StandbysNotChecked
             | Reason::FilterComesFirst

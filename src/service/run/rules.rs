@@ -66,6 +66,7 @@ pub(super) enum Decision<'a> {
 pub(super) enum Reason<'a> {
     ChangeHasFailed,
     LeftToScheduledRun,
+    JustFrozen,
     JustAttached,
     StandbysNotChecked,
     StandbyIsBusy,
@@ -81,7 +82,8 @@ pub(super) enum Reason<'a> {
 ///
 /// 1. Another step of the same change has failed in this run, such as the detach before a drop.
 /// 2. A freeze or the removal of a partition waits for the schedule or for an operator.
-/// 3. A run never removes a table that it has created or attached.
+/// 3. A run never freezes a table twice, although PostgreSQL 14 reports a vacuum only after a
+///    delay. Nor does it remove a table that it has created or attached.
 /// 4. A removal waits until the standbys are idle, or is postponed: see `standbys.rs`. New
 ///    partitions that `order.rs` has put behind the removal also wait for that decision.
 /// 5. A count or a freeze waits for the next pass if this one has built a filter, because the next
@@ -112,6 +114,10 @@ fn reason_to_skip<'a>(step: &Step, situation: &Situation<'a>) -> Option<Reason<'
     }
     if step.phase.waits_for_schedule() && situation.started_by == StartedBy::Service {
         return Some(Reason::LeftToScheduledRun);
+    }
+    let is_same = |record: &StepRecord| record.step.belongs_with(step);
+    if step.phase == Phase::Freeze && situation.steps_so_far.iter().any(is_same) {
+        return Some(Reason::JustFrozen);
     }
     if step.phase.removes()
         && let Some(reason) = reason_not_to_remove(step, situation)
@@ -426,6 +432,18 @@ mod tests {
             case.steps_of_last_run = vec![failed(create(25), true)] => "BlockingBudgetSpent";
             case.step = create(25) => "BlockingBudgetSpent";
             (case.step, case.has_left_removal) = (create(25), true) => "StandbysNotChecked";
+        }
+    }
+
+    #[test]
+    fn a_run_freezes_each_partition_once() {
+        let freeze = |number| step(Phase::Freeze, Action::Freeze(target(number)));
+        cases! {
+            given case = Case::new(freeze(21));
+            check case.decision();
+
+            case.steps_so_far.push(done(freeze(21))) => "JustFrozen";
+            case.steps_so_far.push(done(freeze(23))) => "ApplyInLongTurn";
         }
     }
 }
