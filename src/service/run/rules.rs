@@ -92,7 +92,7 @@ pub(super) enum Reason<'a> {
 /// 7. A step whose failure was costly waits for the end of its backoff, except in a manual run.
 /// 8. Once a failed wait for a lock has blocked the consumers of an inbox, no step that could block
 ///    them again is applied in this run. The service also waits for the end of that backoff,
-///    but a removal waits only for that of its own inbox, or it could miss every scheduled run.
+///    unless the step [`overtakes`] the failed one.
 ///    Deduplication comes first, so a step that restores it gives way only to another such step.
 pub(super) fn decide<'a>(step: &Step, situation: &Situation<'a>) -> Decision<'a> {
     if let Some(reason) = reason_to_skip(step, situation) {
@@ -179,12 +179,18 @@ fn failure_that_spent_budget<'a>(
     let recent = earlier_steps.iter().filter(|record| {
         record.has_blocked_consumers()
             && backoff::is_in_backoff(record, situation.now)
-            && (record.step.inbox == step.inbox || !step.phase.waits_for_schedule())
+            && !overtakes(step, &record.step)
     });
     let failures = situation.blocking_failures.iter().chain(recent);
     failures
         .filter(|failure| restores_deduplication(&failure.step) || !restores_deduplication(step))
         .find(|failure| blocks_same_consumers(&failure.step, situation))
+}
+
+/// Whether a removal ignores the backoff of another inbox's step. The service retries an urgent
+/// step as soon as it may, so those backoffs could cover every scheduled run.
+fn overtakes(step: &Step, failed: &Step) -> bool {
+    step.phase.waits_for_schedule() && failed.phase.is_urgent() && failed.inbox != step.inbox
 }
 
 fn restores_deduplication(step: &Step) -> bool {
@@ -430,6 +436,8 @@ mod tests {
 
             unchanged() => "ApplyInLongTurn";
             case.steps_of_last_run = vec![failed(create(25), true)] => "BlockingBudgetSpent";
+            // Otherwise two failing removals could leave no time for a third inbox's partitions.
+            case.steps_of_last_run[0].step.phase = Phase::Remove => "BlockingBudgetSpent";
             case.step = create(25) => "BlockingBudgetSpent";
             (case.step, case.has_left_removal) = (create(25), true) => "StandbysNotChecked";
         }
