@@ -8,8 +8,11 @@ mod adoption;
 mod breaking_statements;
 mod choose_key;
 mod facts;
+mod manage;
 mod memory;
+mod plan;
 mod refusals;
+mod replace;
 mod report;
 mod standby;
 mod step;
@@ -22,7 +25,8 @@ mod watch;
 mod worth;
 
 pub(crate) use self::{
-    adoption::{Adoption, AdoptionPlan},
+    adoption::Adoption,
+    plan::AdoptionPlan,
     report::{Readiness, Report},
     step::step_progress,
     undo::{Undo, Undone},

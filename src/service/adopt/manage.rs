@@ -1,0 +1,171 @@
+//! Plans the adoption of a table that already has the shape of an inbox, and stays in place. It is
+//! either a former inbox, or a table that the user has partitioned by UUIDv7 ids.
+
+use uuid::Uuid;
+
+use super::{
+    Adoption,
+    facts::Source,
+    plan::{AdoptionPlan, check_ids, plan_schema, require_usable_policy},
+    refusals,
+    report::Report,
+    step::AdoptionStep,
+    warnings,
+};
+use crate::service::{
+    error::{Error, Result},
+    inbox::{Bound, Day, Inbox, Key, Parent, Policy, Range, Relation, Settings, StoredPolicy},
+    postgres::{
+        Part, Session, catalog,
+        ddl::{comments, keep_while, schemas},
+        store::inboxes,
+    },
+};
+
+pub(super) async fn plan(
+    adoption: &Adoption,
+    session: &mut Session,
+    table: &Parent,
+    key: Key,
+) -> Result<AdoptionPlan> {
+    let key = key_of_partitioned(adoption, table, key)?;
+    // A plan that is ready and has no steps means that the table is an inbox already.
+    if table.is_managed() {
+        return Ok(AdoptionPlan {
+            key: key.names(),
+            ..AdoptionPlan::default()
+        });
+    }
+
+    let source = Source::read(session, table).await?;
+    let server = catalog::server_state(session).await?;
+    let mut inbox = describe_partitioned(adoption, table.clone(), key, Day::containing(server.now));
+
+    let mut report = Report::default();
+    report.add(refusals::check_owner(table));
+    // Only the owner is sure to be allowed to read the ids.
+    if report.is_ready() {
+        report.add(check_ids(session, &inbox).await?);
+    }
+    if !report.is_ready() {
+        return Ok(AdoptionPlan::without_steps(report, &source));
+    }
+    report.add(warnings::check_unlogged(&source));
+    report.add(warnings::check_lock_table(&inbox, &source, &server));
+
+    // A former inbox keeps the schema that its objects are in.
+    if inbox.parent.objects.is_none() {
+        let other_planned_inboxes = &[];
+        schemas::choose(
+            session,
+            &mut inbox,
+            &adoption.settings,
+            other_planned_inboxes,
+        )
+        .await?;
+    }
+    require_usable_policy(session, &inbox).await?;
+    let mut steps = plan_schema(session, &inbox).await?;
+    steps.push(management_step(&inbox));
+
+    Ok(AdoptionPlan {
+        report,
+        key: inbox.key.names(),
+        bytes: source.bytes,
+        consequences: vec![
+            warnings::expiry_note(&inbox, "Each partition"),
+            "inboxd replaces any existing comments on the table's partitions.".into(),
+        ],
+        steps,
+        ..AdoptionPlan::default()
+    })
+}
+
+/// Returns the key of a table that already has the shape of an inbox. Fails if `--key` differs
+/// from `found`, unless it names another unique key of a UUIDv7 table that is not managed yet.
+fn key_of_partitioned(adoption: &Adoption, table: &Parent, found: Key) -> Result<Key> {
+    if adoption.key.is_empty() {
+        return Ok(found);
+    }
+
+    if let Some(wanted) = Key::new(table, &adoption.key) {
+        if wanted.is_same(&found) {
+            return Ok(found);
+        }
+        let can_choose = !table.is_guarded() && !table.is_managed();
+        let existing = Key::unique_keys_with_id(table)
+            .into_iter()
+            .find(|key| key.is_same(&wanted));
+        if can_choose && let Some(key) = existing {
+            return Ok(key);
+        }
+    }
+    Err(Error::refused(
+        format!(
+            "the message key of {} is {found}, and cannot be changed",
+            adoption.name
+        ),
+        refusals::key_change_hint(table, &adoption.undo_command()),
+    ))
+}
+
+/// Describes the inbox that an already partitioned table becomes. It keeps its partitions.
+fn describe_partitioned(adoption: &Adoption, table: Parent, key: Key, today: Day) -> Inbox {
+    // The default retention could drop existing days that were meant to be kept for longer.
+    let policy = if table.partitions.is_empty() {
+        Policy::default()
+    } else {
+        Policy::unknown()
+    };
+    let mut stored = StoredPolicy::new(Uuid::new_v4(), adoption.name.clone(), policy);
+    stored.other_keys = key.count_other_keys(&table);
+    let is_partitioned_by_id = !table.is_guarded();
+    if is_partitioned_by_id {
+        // Treat past days without a partition as removed, so that no run creates them again.
+        // An empty day would accept the duplicates of its old messages.
+        stored.removed_until = end_of_last_gap(&table).min(Bound::At(today.start()));
+    }
+
+    let settings = Settings {
+        partition_by: table.partition_by(),
+        ..adoption.settings.clone()
+    };
+    Inbox::planned(table, key, stored, &settings)
+}
+
+/// The step that stores the policy of an inbox, and marks its partitions as ours.
+fn management_step(inbox: &Inbox) -> AdoptionStep {
+    let mut statements = comments::store_policy_sql(inbox);
+    statements.extend(keep_while::compile_sql(
+        inbox,
+        inbox.policy().keep_while.as_deref(),
+    ));
+    for partition in &inbox.parent.partitions {
+        // A default partition has no range. It is no day, so it stays the user's.
+        if partition.range().is_some() {
+            statements.push(comments::mark_sql(&partition.name));
+        }
+    }
+    // The policy has a new id, so `save` would not replace an earlier inbox of this name.
+    statements.push(inboxes::delete_sql(inbox.name()));
+    statements.push(inboxes::save_sql(&inbox.stored));
+
+    AdoptionStep::online(
+        "start managing the table and its partitions",
+        &inbox.parent,
+        Part::Transaction(statements),
+    )
+}
+
+/// Returns the start of the newest unbroken series of partitions, which is where the last gap ends.
+/// The time before the oldest partition counts as a gap. `Bound::Min` if there is no partition.
+fn end_of_last_gap(table: &Parent) -> Bound {
+    let ranges: Vec<Range> = table.attached().filter_map(Relation::range).collect();
+    ranges
+        .iter()
+        .map(|range| range.from)
+        // A gap ends where a partition starts and no other partition ends.
+        .filter(|start| ranges.iter().all(|other| other.to != *start))
+        .max()
+        .unwrap_or(Bound::Min)
+}

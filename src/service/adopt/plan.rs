@@ -1,0 +1,88 @@
+//! The plan of an adoption, and the parts of it that `replace.rs` and `manage.rs` share.
+
+use serde::Serialize;
+
+use super::{
+    facts::Source,
+    report::{Finding, Report},
+    step::AdoptionStep,
+    stored_rows,
+    worth::Worth,
+};
+use crate::service::{
+    error::Result,
+    inbox::{Identifier, Inbox, PartitionBy},
+    postgres::{
+        Session, catalog,
+        ddl::{keep_while, schemas},
+    },
+};
+
+#[derive(Default, Serialize)]
+pub(crate) struct AdoptionPlan {
+    #[serde(flatten)]
+    pub(crate) report: Report,
+    pub(crate) key: Vec<Identifier>,
+    pub(crate) bytes: i64,
+    /// What consumers must change in their insert. `None` if the table keeps its unique key.
+    pub(crate) consumer_change: Option<String>,
+    /// The effects that every adoption prints first. Only the dry run prints the report's notes.
+    pub(crate) consequences: Vec<String>,
+    /// The explanation of the watch. `None` if the table is not replaced, and so needs no watch.
+    pub(crate) watch: Option<String>,
+    /// `None` if the table is refused, or has partitions already.
+    pub(crate) worth: Option<Worth>,
+    /// Empty if the table is refused, has no key yet, or is an inbox already.
+    pub(crate) steps: Vec<AdoptionStep>,
+}
+
+impl AdoptionPlan {
+    /// Whether the table is an inbox already.
+    pub(crate) fn is_done(&self) -> bool {
+        self.report.is_ready() && self.steps.is_empty()
+    }
+
+    /// The plan for a table whose findings leave no steps to plan.
+    pub(super) fn without_steps(report: Report, source: &Source) -> Self {
+        Self {
+            report,
+            bytes: source.bytes,
+            ..Self::default()
+        }
+    }
+}
+
+/// Returns a refusal if the table will be partitioned by its ids, and has ids that do not fit.
+pub(super) async fn check_ids(session: &mut Session, inbox: &Inbox) -> Result<Option<Finding>> {
+    match (inbox.partition_by, &inbox.parent.range_column) {
+        (PartitionBy::MessageId, Some(id)) => {
+            stored_rows::check_uuidv7_ids(session, &inbox.parent, id).await
+        }
+        (PartitionBy::MessageId, None) | (PartitionBy::InboxDay, _) => Ok(None),
+    }
+}
+
+/// Fails if the server rejects the condition `keep_while`, or if a consumer role does not exist.
+pub(super) async fn require_usable_policy(session: &mut Session, inbox: &Inbox) -> Result<()> {
+    let policy = inbox.policy();
+    if let Some(condition) = &policy.keep_while {
+        let validate = keep_while::validate_sql(inbox.name(), condition);
+        session
+            .execute_as(&inbox.parent.owner, vec![validate])
+            .await
+            .map_err(|error| error.context("keep_while"))?;
+    }
+    catalog::require_roles(session, &policy.consumer_roles).await
+}
+
+/// Plans the step that creates the partitions' schema. Empty if no step is needed.
+pub(super) async fn plan_schema(session: &mut Session, inbox: &Inbox) -> Result<Vec<AdoptionStep>> {
+    let Some(script) = schemas::create_for_inbox_sql(session, inbox).await? else {
+        return Ok(Vec::new());
+    };
+    Ok(vec![AdoptionStep {
+        title: format!("create the schema {}", inbox.policy().partition_schema),
+        is_exclusive: false,
+        script,
+    }])
+}

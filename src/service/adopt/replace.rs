@@ -1,0 +1,231 @@
+//! Plans the adoption of a table that does not have the shape of an inbox. A new partitioned table
+//! takes its name, and the table becomes a partition of that.
+
+use uuid::Uuid;
+
+use super::{
+    Adoption,
+    choose_key::{check_other_keys, choose_key},
+    facts::{Definitions, Source},
+    plan::{AdoptionPlan, check_ids, plan_schema, require_usable_policy},
+    refusals,
+    report::{Finding, Readiness, Report},
+    standby,
+    step::AdoptionStep,
+    switch::Switch,
+    undo::Original,
+    warnings, worth,
+};
+use crate::service::{
+    error::Result,
+    inbox::{
+        Day, Inbox, Key, Parent, PartitionBy, Policy, ReplicaIdentity, Settings, StoredPolicy,
+    },
+    postgres::{
+        Session,
+        catalog::{self, ServerState},
+        ddl::{lock_limits::SHORT_LOCK_TIMEOUT, schemas},
+    },
+};
+
+pub(super) async fn plan(
+    adoption: &Adoption,
+    session: &mut Session,
+    table: &Parent,
+) -> Result<AdoptionPlan> {
+    let source = Source::read(session, table).await?;
+    let mut report = Report::default();
+    report.add(check_table(adoption, table, &source));
+    let Some(key) = choose_key_unless_refused(adoption, table, &source, &mut report) else {
+        return Ok(AdoptionPlan::without_steps(report, &source));
+    };
+
+    let settings = new_inbox_settings(adoption, table, &source);
+    let mut inbox = describe_new_inbox(adoption, table, &source, key, &settings);
+    if let Some(refusal) = check_ids(session, &inbox).await? {
+        report.add([refusal]);
+        return Ok(AdoptionPlan::without_steps(report, &source));
+    }
+    let other_planned_inboxes = &[];
+    schemas::choose(session, &mut inbox, &settings, other_planned_inboxes).await?;
+
+    let server = catalog::server_state(session).await?;
+    require_usable_policy(session, &inbox).await?;
+    let mut steps = plan_schema(session, &inbox).await?;
+    let today = Day::containing(server.now);
+    let switch = plan_switch(adoption, session, table, &source, &inbox, today).await?;
+    steps.extend(switch);
+
+    add_warnings_and_notes(adoption, &mut report, &inbox, &source, &server);
+    report.notes.extend(wraparound_notes(session, &inbox).await);
+    let worth = worth::assess(session, table, &source, &inbox, &adoption.settings).await?;
+
+    Ok(AdoptionPlan {
+        report,
+        key: inbox.key.names(),
+        bytes: source.bytes,
+        consumer_change: warnings::consumer_change(&inbox),
+        consequences: warnings::consequences(&inbox),
+        watch: None,
+        worth,
+        steps,
+    })
+}
+
+/// The findings that stand in the way of replacing the table, whatever its key is.
+fn check_table(adoption: &Adoption, table: &Parent, source: &Source) -> Vec<Finding> {
+    // The other findings would be about Citus's own triggers, or about those of a former inbox.
+    if let Some(refusal) = refusals::check_citus(table) {
+        return vec![refusal];
+    }
+    let partition_by = adoption.settings.partition_by.unwrap_or_default();
+    let mut found = refusals::check_table(table, source);
+    found.extend(refusals::check_future_defects(table, partition_by));
+    found.extend(refusals::check_partition_schema(
+        table,
+        source,
+        &adoption.settings,
+    ));
+    if !adoption.are_subscribers_ready {
+        found.extend(refusals::check_subscribers(source));
+    }
+    found
+}
+
+/// Chooses the key, and adds any finding about it to the report. Returns `None` if there is no
+/// key, or if the report has a refusal for any reason.
+fn choose_key_unless_refused(
+    adoption: &Adoption,
+    table: &Parent,
+    source: &Source,
+    report: &mut Report,
+) -> Option<Key> {
+    let key = match choose_key(table, source, &adoption.key, &adoption.invocation) {
+        Ok(key) => key,
+        Err(finding) => {
+            report.add([finding]);
+            return None;
+        }
+    };
+    match adoption.settings.partition_by.unwrap_or_default() {
+        PartitionBy::MessageId => report.add(refusals::check_uuid_key(&key, source)),
+        PartitionBy::InboxDay => {
+            report.add(refusals::check_published_identity(table, &key, source));
+            report.add(check_other_keys(
+                table,
+                source,
+                &key,
+                adoption.accepts_differences,
+            ));
+        }
+    }
+
+    if report.readiness == Readiness::Refused {
+        return None;
+    }
+    Some(key)
+}
+
+/// Returns the settings of the new inbox. An interrupted adoption keeps the partition schema
+/// with which it has begun.
+fn new_inbox_settings(adoption: &Adoption, table: &Parent, source: &Source) -> Settings {
+    let mut settings = adoption.settings.clone();
+    if let Some(function) = source.day_function(table) {
+        settings.partition_schema = Some(function.schema);
+    }
+    settings
+}
+
+/// The inbox as it will be, with the old table as its only partition.
+fn describe_new_inbox(
+    adoption: &Adoption,
+    table: &Parent,
+    source: &Source,
+    key: Key,
+    settings: &Settings,
+) -> Inbox {
+    let stored = StoredPolicy::new(Uuid::new_v4(), adoption.name.clone(), Policy::default());
+    let parent = Parent {
+        // The new table starts without the old one's partitioning and unique keys.
+        objects: None,
+        range_column: None,
+        unique_indexes: Vec::new(),
+        partitions: Vec::new(),
+        ..table.clone()
+    };
+    let mut inbox = Inbox::planned(parent, key, stored, settings);
+
+    // A UUIDv7 inbox keeps its key, but not a replica identity that names the key's index.
+    if inbox.partition_by == PartitionBy::MessageId {
+        inbox.parent.unique_indexes = table.unique_indexes.clone();
+        if table.replica_identity == ReplicaIdentity::Index {
+            inbox.parent.replica_identity = ReplicaIdentity::Default;
+        }
+    }
+
+    // The policy is added to the comment that the column has already.
+    if let Some(name) = &inbox.parent.range_column
+        && let Some(column) = table.column(name)
+    {
+        inbox.parent.policy_comment = column.comment.clone();
+    }
+
+    let old = source.as_partition();
+    inbox.stored.other_keys = inbox.key.other_indexes(&old).count();
+    inbox.parent.partitions.push(old);
+    inbox
+}
+
+/// Plans the steps that put `inbox` in the place of `table`.
+async fn plan_switch(
+    adoption: &Adoption,
+    session: &mut Session,
+    table: &Parent,
+    source: &Source,
+    inbox: &Inbox,
+    today: Day,
+) -> Result<Vec<AdoptionStep>> {
+    let definitions = Definitions::read(session, table).await?;
+    let original = Original::of_table(session, table, source, &inbox.key).await?;
+    let switch = Switch {
+        table,
+        inbox,
+        source,
+        definitions,
+        record_original_sql: original.record_sql(&table.name),
+        today,
+        lock_timeout: adoption.lock_timeout,
+    };
+    Ok(switch.steps())
+}
+
+fn add_warnings_and_notes(
+    adoption: &Adoption,
+    report: &mut Report,
+    inbox: &Inbox,
+    source: &Source,
+    server: &ServerState,
+) {
+    report.add(warnings::check_usage(inbox, source));
+    report.add(warnings::check_structure(inbox, source));
+    report.add(warnings::check_lock_table(inbox, source, server));
+
+    let undo = adoption.undo_command();
+    let lock_timeout = adoption.context.lock_timeout.unwrap_or(SHORT_LOCK_TIMEOUT);
+    report
+        .notes
+        .extend(warnings::notes(inbox, source, server, &undo, lock_timeout));
+    report.notes.extend(standby::note(server));
+}
+
+/// Returns advice if the server is so busy that it would vacuum the days against wraparound.
+async fn wraparound_notes(session: &mut Session, inbox: &Inbox) -> Vec<String> {
+    let Some(wraparound) = catalog::recent_wraparound(session).await else {
+        return Vec::new();
+    };
+    wraparound
+        .advise([(inbox.name(), inbox.policy())].into_iter())
+        .into_iter()
+        .map(|advice| advice.text)
+        .collect()
+}
