@@ -197,6 +197,10 @@ select
   exists (
     select from index where indrelid = source.oid and is_valid and not is_unique
   ) as has_plain_index,
+  reloptions || array(
+    select 'toast.' || unnest(toast.reloptions) from pg_class as toast
+    where toast.oid = source.reltoastrelid
+  ) as storage_parameters,
   (select sum(pg_table_size(oid))::bigint from tree) as bytes,
   -- A table that was emptied has no size either, but its inserts are still counted.
   (

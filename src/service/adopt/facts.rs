@@ -30,6 +30,7 @@ pub(super) struct Source {
     pub(super) dependents: Vec<Dependent>,
     /// Whether it has an index that is not unique, which the inbox gets too.
     pub(super) has_plain_index: bool,
+    pub(super) storage_parameters: Vec<String>,
     pub(super) bytes: i64,
     /// Whether it has never had a row, as far as its size and its statistics show.
     pub(super) is_unused: bool,
@@ -133,6 +134,7 @@ impl Source {
             // The bound is a placeholder. The switch decides the real range.
             bound: Some("FOR VALUES FROM (MINVALUE) TO (MAXVALUE)".into()),
             is_partitioned: self.is_partitioned,
+            storage_parameters: self.storage_parameters.clone(),
             unique_indexes,
             ..Relation::default()
         }

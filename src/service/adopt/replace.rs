@@ -12,6 +12,7 @@ use super::{
     report::{Finding, Readiness, Report},
     standby,
     step::AdoptionStep,
+    stored_rows,
     switch::Switch,
     undo::Original,
     warnings, worth,
@@ -193,6 +194,7 @@ async fn plan_switch(
         source,
         definitions,
         record_original_sql: original.record_sql(&table.name),
+        has_rows: stored_rows::has_rows(session, table).await?,
         today,
         lock_timeout: adoption.lock_timeout,
     };

@@ -10,19 +10,22 @@ use crate::service::{
 /// The number of ids that are checked. That is all of them in a table that an adoption partitions.
 const SAMPLE_ROWS: i64 = 100_000;
 
+pub(super) async fn has_rows(session: &mut Session, table: &Parent) -> Result<bool> {
+    let query = sql!(
+        "select to_json(exists (select 1 from {table}))",
+        table = table.name
+    );
+    // A table that a `delete` has emptied is read to its end.
+    scan_limit::fetch_json(session, table, query).await
+}
+
 /// Asks for a retention if the table has rows, so that no default deletes them. Call it only if the
 /// operator has given none.
 pub(super) async fn check_retention(
     session: &mut Session,
     table: &Parent,
 ) -> Result<Option<Finding>> {
-    let query = sql!(
-        "select to_json(exists (select 1 from {table}))",
-        table = table.name
-    );
-    // A table that a `delete` has emptied is read to its end.
-    let has_rows: bool = scan_limit::fetch_json(session, table, query).await?;
-    if !has_rows {
+    if !has_rows(session, table).await? {
         return Ok(None);
     }
     Ok(Some(Finding::change(

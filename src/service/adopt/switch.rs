@@ -1,8 +1,7 @@
 //! The steps of an adoption: add the column, validate a check, and switch the tables.
 //!
 //! All rows of the old table have one `inbox_day`, so it becomes one partition without a rewrite.
-//! That day is tomorrow. A partitioned table has no unique index over all its rows, so its day is
-//! yesterday, and it takes no more rows.
+//! [`Switch::old_day`] chooses that day.
 
 use std::time::Duration;
 
@@ -36,6 +35,7 @@ pub(super) struct Switch<'a> {
     pub(super) definitions: Definitions,
     /// The statement that records what an undo needs to know about the table.
     pub(super) record_original_sql: Sql,
+    pub(super) has_rows: bool,
     pub(super) today: Day,
     pub(super) lock_timeout: Duration,
 }
@@ -63,24 +63,31 @@ impl Switch<'_> {
         self.inbox.partition_by == PartitionBy::InboxDay
     }
 
-    /// The `inbox_day` of all rows of the old table. An ordinary table gets tomorrow, and goes on
-    /// taking rows. A partitioned one gets yesterday, because it has no unique index over all its
-    /// rows and so must take no more. An interrupted adoption keeps its day.
+    /// The `inbox_day` of all rows of the old table. The first rule that applies decides:
+    ///
+    /// 1. An adoption that has begun keeps its day, whatever rows have arrived since.
+    /// 2. A partitioned table gets yesterday. It has no unique index over all its rows, and so must
+    ///    take no more.
+    /// 3. An empty table gets yesterday if there will be a guard, so that a user's tests meet the
+    ///    daily partitions. A row that arrives before the switch does not expire early, because the
+    ///    retention counts from when a run closes the table.
+    /// 4. Any other table gets tomorrow, and goes on taking rows.
     fn old_day(&self) -> Day {
         match self.source.progress {
             Some(progress) => progress.day,
             None if self.source.is_partitioned => self.today.plus(-1),
+            None if self.is_guarded() && !self.has_rows => self.today.plus(-1),
             None => self.today.plus(1),
         }
     }
 
-    /// The first day that takes new rows after the switch. That is the old table's own day, unless
-    /// that table is partitioned and so must take no more rows.
+    /// The first day that takes new rows after the switch. The switch creates its partition, unless
+    /// it is the old table's day.
     fn first_open_day(&self) -> Day {
         if self.source.is_partitioned {
             self.today.max(self.old_day().plus(1))
         } else {
-            self.old_day()
+            self.today.max(self.old_day())
         }
     }
 
@@ -216,10 +223,10 @@ impl Switch<'_> {
             locked.push(guard::triggers_sql(inbox));
         }
 
-        if self.source.is_partitioned {
-            // The old table takes no more rows, so inserts need a new day at once.
-            locked.extend(partitions::create_day_sql(inbox, self.first_open_day()));
-        } else if self.is_guarded() {
+        if self.first_open_day() > self.old_day() {
+            locked.extend(self.create_first_day_sql(old));
+        }
+        if self.is_guarded() && !self.source.is_partitioned {
             // The record is a comment on the guard's trigger, which must exist by now.
             locked.push(self.record_original_sql.clone());
         }
@@ -227,6 +234,20 @@ impl Switch<'_> {
             locked.push(guard::attachments::record_all_sql(inbox));
         }
         locked
+    }
+
+    /// Creates the first daily partition, with the further unique keys of the old table.
+    fn create_first_day_sql(&self, old: &QualifiedName) -> Vec<Sql> {
+        let mut inbox = self.inbox.clone();
+        // An ordinary table has by now taken its indexes along into the partitions' schema.
+        if !self.source.is_partitioned
+            && let Some(table) = inbox.parent.partitions.first_mut()
+        {
+            for index in &mut table.unique_indexes {
+                index.name = old.sibling(&index.name.name);
+            }
+        }
+        partitions::create_day_sql(&inbox, self.first_open_day())
     }
 
     /// Makes the old table the partition for all days up to its own, and marks it as inboxd's.
