@@ -201,7 +201,8 @@ select
     select 'toast.' || unnest(toast.reloptions) from pg_class as toast
     where toast.oid = source.reltoastrelid
   ) as storage_parameters,
-  (select sum(pg_table_size(oid))::bigint from tree) as bytes,
+  (select sum(pg_total_relation_size(oid))::bigint from tree) as bytes,
+  pg_table_size(oid) as scanned_bytes,
   -- A table that was emptied has no size either, but its inserts are still counted.
   (
     select bool_and(pg_relation_size(oid) = 0 and pg_stat_get_tuples_inserted(oid) = 0) from tree

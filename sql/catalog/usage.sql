@@ -1,15 +1,65 @@
--- usage: estimates the size and the daily inserts of an ordinary table from its statistics, without
--- reading its rows.
+-- usage: estimates the daily inserts of a table and the size of a row from the table's statistics,
+-- without reading its rows.
 -- The query reads the table `inbox`, or the one named with `set inboxd."table" = 'orders'`.
+with source as (
+  select pg_class.*, schemaname, n_live_tup
+  from pg_class join pg_stat_all_tables on relid = oid
+  where oid =
+    regclassin(coalesce(nullif(current_setting('inboxd.table', true), ''), 'inbox')::cstring)
+),
+attribute as (
+  select
+    attname, atttypid, avg_width, null_frac, correlation,
+    avg_width * (1 - null_frac) as bytes,
+    histogram_bounds::text as bounds
+  from source
+  join pg_stats on pg_stats.schemaname = source.schemaname and tablename = relname
+  join pg_attribute using (attname)
+  where attrelid = source.oid
+),
+-- The table itself, or its largest partition.
+leaf as (
+  select * from pg_class
+  where oid in (select oid from source union select relid from source, pg_partition_tree(oid))
+    and relkind = 'r' and reltuples > 0
+  order by reltuples desc limit 1
+),
+-- The bytes that a row takes in each index. A cleanup job bloats the present files, so the size of
+-- a B-tree is computed. An entry has a header of 8 bytes, padding, and a pointer of 4 bytes.
+-- Ascending keys fill 90% of a page, and random keys 70%.
+index (bytes) as (
+  select case
+    when amname <> 'btree' or indexprs is not null then present
+    when indisunique and indpred is null then computed
+    else least(present, computed)  -- it may leave rows out, or store equal keys once
+  end
+  from leaf
+  join pg_index on indrelid = leaf.oid and indisvalid
+  join pg_class on pg_class.oid = indexrelid
+  join pg_am on pg_am.oid = pg_class.relam
+  cross join lateral (
+    select
+      pg_relation_size(indexrelid) / leaf.reltuples as present,
+      (8 + ceil(sum(bytes) / 8) * 8 + 4)
+        / case when min(correlation) > 0.9 then 0.9 else 0.7 end as computed
+    from pg_attribute join attribute using (attname)
+    where attrelid = indrelid and attnum = any (indkey)
+  ) as entry
+)
 select
   -- Prefer reltuples: a crash resets n_live_tup, and an analyze after a bulk load can double it.
   case when reltuples > 0 then reltuples::bigint else n_live_tup end as rows,
   reltuples >= 0 as is_analyzed,
   pg_table_size(oid) as table_bytes,
+  (select coalesce(json_object_agg(attname, avg_width), '{}') from attribute) as column_bytes,
+  -- A row has a header of 24 bytes, 4 bytes for inbox_day, padding, and a pointer of 4 bytes.
   (
-    select coalesce(json_object_agg(attname, avg_width), '{}') from pg_stats
-    where pg_stats.schemaname = counters.schemaname and tablename = counters.relname
-  ) as column_bytes,
+    select (select 24 + ceil((sum(bytes) + 4) / 8) * 8 + 4 from attribute)
+        * 100 / coalesce(substring(reloptions::text from 'fillfactor=([0-9]+)')::int, 100)
+      + coalesce(pg_total_relation_size(nullif(reltoastrelid, 0)) / reltuples, 0)
+      + (select coalesce(sum(bytes), 0) from index)
+    from leaf
+  )::bigint as row_bytes,
   pg_size_bytes(current_setting('shared_buffers')) as shared_buffers_bytes,
   -- Estimate the rows per day from the newer half of a timestamp column's histogram, whose buckets
   -- hold equal numbers of rows. That half counts as at least an hour, so that a short burst does
@@ -18,19 +68,13 @@ select
     select (reltuples * (last - middle) / (last - 1) * 86400 / greatest(
       extract(epoch from times[last]) - extract(epoch from times[middle]), 3600))::bigint
     from (
-      select histogram_bounds::text as bounds
-      from pg_stats
-      join pg_attribute using (attname)
-      where pg_stats.schemaname = counters.schemaname and tablename = counters.relname
-        and attrelid = relid and atttypid in ('timestamp'::regtype, 'timestamptz'::regtype)
-        and null_frac < 0.1 and histogram_bounds::text !~ 'infinity'
+      select bounds from attribute
+      where atttypid in ('timestamp'::regtype, 'timestamptz'::regtype)
+        and null_frac < 0.1 and bounds !~ 'infinity'
       order by correlation desc nulls last limit 1
     ) as time_column,
     cast(bounds as timestamptz[]) as times,
     cardinality(times) as last,
     int4div(last + 1, 2) as middle
   ) as rows_per_day
-from pg_class
-join pg_stat_all_tables as counters on relid = oid
-where oid =
-  regclassin(coalesce(nullif(current_setting('inboxd.table', true), ''), 'inbox')::cstring)
+from source

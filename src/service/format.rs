@@ -116,6 +116,14 @@ pub(crate) fn list(items: &[impl Display]) -> String {
     }
 }
 
+/// Lists the items below an empty line and a heading. The text is empty if there are none.
+pub(crate) fn bullets(heading: &str, items: &[String]) -> String {
+    if items.is_empty() {
+        return String::new();
+    }
+    format!("\n{heading}:\n  - {}\n", items.join("\n  - "))
+}
+
 /// Lists all items in parentheses: `(a, b)`.
 pub(crate) fn tuple(items: &[impl Display]) -> String {
     let items: Vec<String> = items.iter().map(ToString::to_string).collect();

@@ -65,8 +65,9 @@ impl Adoption {
             && let Some(finding) = stored_rows::check_retention(session, &table).await?
         {
             plan.report.add([finding]);
-            // The consequences describe the default retention, which will not apply.
+            // These describe the default retention, which will not apply.
             plan.consequences.clear();
+            plan.forecast = None;
         }
 
         if self.must_replace(&table) {

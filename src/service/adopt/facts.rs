@@ -31,7 +31,10 @@ pub(super) struct Source {
     /// Whether it has an index that is not unique, which the inbox gets too.
     pub(super) has_plain_index: bool,
     pub(super) storage_parameters: Vec<String>,
+    /// The size with all indexes, as `inboxd status` reports it.
     pub(super) bytes: i64,
+    /// The part of that size which a scan of an ordinary table may read.
+    pub(super) scanned_bytes: i64,
     /// Whether it has never had a row, as far as its size and its statistics show.
     pub(super) is_unused: bool,
     pub(super) inserted_rows: i64,

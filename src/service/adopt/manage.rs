@@ -73,7 +73,7 @@ pub(super) async fn plan(
         key: inbox.key.names(),
         bytes: source.bytes,
         consequences: vec![
-            warnings::expiry_note(&inbox, "Each partition"),
+            warnings::expiry_note(&inbox),
             "inboxd replaces any existing comments on the table's partitions.".into(),
         ],
         steps,

@@ -6,7 +6,7 @@ pub(super) const UUID_BYTES: i64 = 16;
 
 /// A fingerprint has 4 bytes. The rest is for the buckets and their index, and for the messages
 /// that have expired but are still in the filter.
-const FILTER_BYTES_PER_MESSAGE: i64 = 7;
+pub(super) const FILTER_BYTES_PER_MESSAGE: i64 = 7;
 
 /// The messages of an inbox.
 #[derive(Debug, Clone, Copy)]

@@ -4,6 +4,7 @@ use serde::Serialize;
 
 use super::{
     facts::Source,
+    forecast::Forecast,
     report::{Finding, Report},
     step::AdoptionStep,
     stored_rows,
@@ -26,10 +27,12 @@ pub(crate) struct AdoptionPlan {
     pub(crate) bytes: i64,
     /// What consumers must change in their insert. `None` if the table keeps its unique key.
     pub(crate) consumer_change: Option<String>,
-    /// The effects that every adoption prints first. Only the dry run prints the report's notes.
+    /// The effects that every adoption prints. Only the dry run prints the report's notes.
     pub(crate) consequences: Vec<String>,
     /// The explanation of the watch. `None` if the table is not replaced, and so needs no watch.
     pub(crate) watch: Option<String>,
+    /// `None` if the table is refused or stays in place, or if its retention is missing.
+    pub(crate) forecast: Option<Forecast>,
     /// `None` if the table is refused, or has partitions already.
     pub(crate) worth: Option<Worth>,
     /// Empty if the table is refused, has no key yet, or is an inbox already.

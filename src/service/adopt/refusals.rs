@@ -393,7 +393,7 @@ pub(super) fn check_uuid_key(key: &Key, source: &Source) -> Option<Finding> {
         "the message key can be null"
     } else if source.unique_indexes.len() > 1 {
         "the table has other unique keys besides the message key"
-    } else if source.is_partitioned || source.bytes > MAX_BYTES_BY_ID {
+    } else if source.is_partitioned || source.scanned_bytes > MAX_BYTES_BY_ID {
         "the table is too large, or is already partitioned in another way"
     } else {
         return None;

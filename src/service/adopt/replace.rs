@@ -7,14 +7,14 @@ use super::{
     Adoption,
     choose_key::{check_other_keys, choose_key},
     facts::{Definitions, Source},
+    forecast::Forecast,
     plan::{AdoptionPlan, check_ids, plan_schema, require_usable_policy},
     refusals,
     report::{Finding, Readiness, Report},
-    standby,
-    step::AdoptionStep,
-    stored_rows,
+    standby, stored_rows,
     switch::Switch,
     undo::Original,
+    usage::Usage,
     warnings, worth,
 };
 use crate::service::{
@@ -53,13 +53,22 @@ pub(super) async fn plan(
     let server = catalog::server_state(session).await?;
     require_usable_policy(session, &inbox).await?;
     let mut steps = plan_schema(session, &inbox).await?;
-    let today = Day::containing(server.now);
-    let switch = plan_switch(adoption, session, table, &source, &inbox, today).await?;
-    steps.extend(switch);
+    let original = Original::of_table(session, table, &source, &inbox.key).await?;
+    let switch = Switch {
+        table,
+        inbox: &inbox,
+        source: &source,
+        definitions: Definitions::read(session, table).await?,
+        record_original_sql: original.record_sql(&table.name),
+        has_rows: stored_rows::has_rows(session, table).await?,
+        today: Day::containing(server.now),
+        lock_timeout: adoption.lock_timeout,
+    };
+    steps.extend(switch.steps());
 
     add_warnings_and_notes(adoption, &mut report, &inbox, &source, &server);
     report.notes.extend(wraparound_notes(session, &inbox).await);
-    let worth = worth::assess(session, table, &source, &inbox, &adoption.settings).await?;
+    let usage = Usage::read(session, table).await?;
 
     Ok(AdoptionPlan {
         report,
@@ -68,7 +77,8 @@ pub(super) async fn plan(
         consumer_change: warnings::consumer_change(&inbox),
         consequences: warnings::consequences(&inbox),
         watch: None,
-        worth,
+        forecast: Forecast::new(&switch.resulting_inbox(), source.bytes, &usage, server.now),
+        worth: worth::assess(&inbox, &source, &usage),
         steps,
     })
 }
@@ -175,30 +185,6 @@ fn describe_new_inbox(
     inbox.stored.other_keys = inbox.key.other_indexes(&old).count();
     inbox.parent.partitions.push(old);
     inbox
-}
-
-/// Plans the steps that put `inbox` in the place of `table`.
-async fn plan_switch(
-    adoption: &Adoption,
-    session: &mut Session,
-    table: &Parent,
-    source: &Source,
-    inbox: &Inbox,
-    today: Day,
-) -> Result<Vec<AdoptionStep>> {
-    let definitions = Definitions::read(session, table).await?;
-    let original = Original::of_table(session, table, source, &inbox.key).await?;
-    let switch = Switch {
-        table,
-        inbox,
-        source,
-        definitions,
-        record_original_sql: original.record_sql(&table.name),
-        has_rows: stored_rows::has_rows(session, table).await?,
-        today,
-        lock_timeout: adoption.lock_timeout,
-    };
-    Ok(switch.steps())
 }
 
 fn add_warnings_and_notes(

@@ -5,7 +5,10 @@ use std::fmt;
 
 use serde::Serialize;
 
-use crate::service::error::{Error, ErrorKind, Result};
+use crate::service::{
+    error::{Error, ErrorKind, Result},
+    format,
+};
 
 #[derive(Default, Serialize)]
 pub(crate) struct Report {
@@ -74,14 +77,7 @@ impl Report {
 
     /// The notes, after an empty line and a heading. Empty if there are none.
     pub(crate) fn notes_text(&self) -> String {
-        if self.notes.is_empty() {
-            return String::new();
-        }
-        let mut text = String::from("\nGood to know:\n");
-        for note in &self.notes {
-            text += &format!("  - {note}\n");
-        }
-        text
+        format::bullets("Good to know", &self.notes)
     }
 
     /// Fails with `summary` and the findings, unless the table is ready.

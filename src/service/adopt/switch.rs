@@ -11,8 +11,8 @@ use super::{
 };
 use crate::service::{
     inbox::{
-        Bound, Day, Identifier, Inbox, Index, Key, Parent, PartitionBy, QualifiedName, Range,
-        ReplicaIdentity,
+        Bound, Day, GuardState, Identifier, Inbox, Index, Key, Parent, Partition, PartitionBy,
+        QualifiedName, Range, ReplicaIdentity,
     },
     plan::Target,
     postgres::{
@@ -59,6 +59,19 @@ impl Switch<'_> {
         steps
     }
 
+    /// The inbox with the old table as its partition, from which a forecast starts.
+    pub(super) fn resulting_inbox(&self) -> Inbox {
+        let mut inbox = self.inbox.clone();
+        let old = inbox.object_names().adopted();
+        inbox.partitions = vec![Partition::new(old, self.old_range())];
+        if self.is_guarded() {
+            let any_seed = 0;
+            inbox.guard = Some(GuardState::new(any_seed, self.first_open_day()));
+        }
+        inbox.set_retention_starts();
+        inbox
+    }
+
     fn is_guarded(&self) -> bool {
         self.inbox.partition_by == PartitionBy::InboxDay
     }
@@ -78,6 +91,13 @@ impl Switch<'_> {
             None if self.source.is_partitioned => self.today.plus(-1),
             None if self.is_guarded() && !self.has_rows => self.today.plus(-1),
             None => self.today.plus(1),
+        }
+    }
+
+    fn old_range(&self) -> Range {
+        Range {
+            from: Bound::Min,
+            to: Bound::At(self.old_day().end()),
         }
     }
 
@@ -254,10 +274,7 @@ impl Switch<'_> {
     fn attach_old_table_sql(&self, old: &QualifiedName) -> Vec<Sql> {
         let target = Target {
             partition: old.clone(),
-            range: Range {
-                from: Bound::Min,
-                to: Bound::At(self.old_day().end()),
-            },
+            range: self.old_range(),
         };
         vec![
             partitions::attach_sql(&target, self.inbox),

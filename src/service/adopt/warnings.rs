@@ -7,14 +7,11 @@ use std::time::Duration;
 use super::{choose_key::is_generated_id, facts::Source, report::Finding};
 use crate::service::{
     format,
-    inbox::{Inbox, OnExpiry, PartitionBy},
+    inbox::{Inbox, PartitionBy},
     inspect::risky_publications,
     postgres::{catalog::ServerState, lock_table::LockShortage},
     run::command::Command,
 };
-
-/// Disk space is worth a note from this size of the table on.
-const LARGE_TABLE_BYTES: i64 = 100_000_000;
 
 /// A message is updated a few times while it is processed. A checkpoint is updated far more often.
 const MANY_UPDATES_PER_ROW: i64 = 10;
@@ -190,7 +187,7 @@ pub(super) fn consumer_change(inbox: &Inbox) -> Option<String> {
 
 /// What the operator must know even without a dry run: what expires, and what consumers notice.
 pub(super) fn consequences(inbox: &Inbox) -> Vec<String> {
-    let mut consequences = vec![expiry_note(inbox, "The original table")];
+    let mut consequences = vec![expiry_note(inbox)];
     if inbox.partition_by == PartitionBy::InboxDay {
         consequences.push(
             "The table gains the column inbox_day. Leave that column out of your models and \
@@ -222,14 +219,6 @@ pub(super) fn notes(
              `--keep-while \"done_at is null\"`."
                 .into(),
         );
-    }
-    if source.bytes > LARGE_TABLE_BYTES {
-        notes.push(format!(
-            "The new partitions need disk space in addition to the original table, until the \
-             original table expires and is removed. If the original table holds the messages of \
-             one retention period, expect to need another {}, plus space for indexes.",
-            format::bytes(source.bytes)
-        ));
     }
 
     if inbox.partition_by == PartitionBy::InboxDay {
@@ -292,21 +281,22 @@ fn guard_notes(
     notes
 }
 
-/// The note on when messages are removed. `subject` names the table that holds the existing rows.
-pub(super) fn expiry_note(inbox: &Inbox, subject: &str) -> String {
+/// The note on when messages are removed.
+pub(super) fn expiry_note(inbox: &Inbox) -> String {
     let Some(retention) = inbox.policy().retention else {
         return "The retention period is unknown, so nothing will expire. To set it, add \
                 --retention."
             .into();
     };
-    let retention = format::duration(retention);
-    let removed = match inbox.policy().on_expiry {
-        OnExpiry::Drop => "dropped",
-        OnExpiry::Keep => "detached",
+    let restart = match inbox.partition_by {
+        PartitionBy::InboxDay => ", and a duplicate can start the period again",
+        PartitionBy::MessageId => "",
     };
     format!(
-        "Messages expire after {retention} (--retention) and inboxd removes them, so stop your \
-         cleanup job. {subject} expires {retention} after it stops accepting new rows, and is \
-         then {removed} with all its rows."
+        "Messages expire after {} (--retention) and inboxd removes them, so stop your cleanup job. \
+         That period is a minimum: a key is remembered until its whole partition is \
+         removed{restart}. If you use keys again on purpose, such as content hashes or time \
+         windows, new messages can be skipped as duplicates.",
+        format::duration(retention)
     )
 }

@@ -1,21 +1,12 @@
 //! Whether a table is large enough to need inboxd. This is advice, and never a refusal.
 
-use std::collections::BTreeMap;
+use serde::Serialize;
 
-use serde::{Deserialize, Serialize};
-
-use super::{
-    facts::Source,
-    memory::{UUID_BYTES, Volume},
-};
+use super::{facts::Source, memory::Volume, usage::Usage};
 use crate::service::{
-    error::Result,
     format::{self, round_number},
-    inbox::{Identifier, Inbox, Parent, PartitionBy, Policy, Settings},
-    postgres::{Session, sql_file},
+    inbox::{Inbox, PartitionBy},
 };
-
-const SECONDS_PER_DAY: u64 = 24 * 60 * 60;
 
 /// An adoption is recommended from this rate on.
 const MANY_ROWS_PER_DAY: i64 = 1_000_000;
@@ -25,32 +16,6 @@ const MANY_ROWS: i64 = 10_000_000;
 
 /// A smaller table has fewer than [`MANY_ROWS_PER_DAY`] rows, whatever its statistics are.
 const SMALL_TABLE_BYTES: i64 = 30_000_000;
-
-/// The result of `sql/catalog/usage.sql`.
-#[derive(Deserialize)]
-struct Usage {
-    rows: i64,
-    is_analyzed: bool,
-    table_bytes: i64,
-    /// `None` without the statistics of a time column.
-    rows_per_day: Option<i64>,
-    /// The average width of each column that has statistics.
-    column_bytes: BTreeMap<Identifier, i64>,
-    shared_buffers_bytes: i64,
-}
-
-impl Usage {
-    fn volume(&self, key: &[Identifier], retention_days: i64) -> Volume {
-        // A column without statistics counts as a UUID.
-        let width = |column| self.column_bytes.get(column).copied().unwrap_or(UUID_BYTES);
-        Volume {
-            // Without the statistics of a time column, assume that the table holds one retention.
-            per_day: self.rows_per_day.unwrap_or(self.rows / retention_days),
-            retention_days,
-            key_bytes: key.iter().map(width).sum(),
-        }
-    }
-}
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, strum::Display)]
 #[serde(rename_all = "snake_case")]
@@ -81,23 +46,12 @@ pub(crate) struct Worth {
 }
 
 /// Assesses whether the table needs inboxd. Returns `None` unless it is an ordinary table.
-pub(super) async fn assess(
-    session: &mut Session,
-    table: &Parent,
-    source: &Source,
-    inbox: &Inbox,
-    settings: &Settings,
-) -> Result<Option<Worth>> {
-    if source.is_partitioned || !source.is_standalone {
-        return Ok(None);
+pub(super) fn assess(inbox: &Inbox, source: &Source, usage: &Usage) -> Option<Worth> {
+    if source.is_partitioned {
+        return None;
     }
-
-    let usage: Usage = session.describe(sql_file!("catalog/usage"), table).await?;
-    let retention = settings.apply_to(&Policy::default()).retention;
-    // The default policy has a retention, so the fallback is never used.
-    let days = retention.map_or(1, |time| time.as_secs().div_ceil(SECONDS_PER_DAY));
-    let volume = usage.volume(&inbox.key.names(), days.cast_signed());
-    Ok(Some(recommend(&usage, volume, inbox.partition_by)))
+    let volume = usage.volume(&inbox.key.names(), inbox.policy().retention?);
+    Some(recommend(usage, volume, inbox.partition_by))
 }
 
 /// An adoption is worth it with many rows a day, or with many rows within the retention. Older
@@ -180,7 +134,10 @@ fn weigh_memory(volume: Volume, shared_buffers_bytes: i64) -> Worth {
 
 #[cfg(test)]
 mod tests {
+    use std::{collections::BTreeMap, time::Duration};
+
     use super::*;
+    use crate::service::adopt::memory::UUID_BYTES;
 
     const GIGABYTE: i64 = 1_000_000_000;
 
@@ -191,6 +148,7 @@ mod tests {
             is_analyzed: true,
             table_bytes: 4 * GIGABYTE,
             rows_per_day,
+            row_bytes: None,
             column_bytes: BTreeMap::new(),
             shared_buffers_bytes: 100 * GIGABYTE,
         }
@@ -211,7 +169,8 @@ mod tests {
                 is_analyzed,
                 ..usage_of(rows, rows_per_day)
             };
-            let worth = recommend(&usage, usage.volume(&[], days), PartitionBy::InboxDay);
+            let volume = usage.volume(&[], Duration::from_hours(24 * days));
+            let worth = recommend(&usage, volume, PartitionBy::InboxDay);
             assert_eq!(worth.recommendation, expected, "{rows} in {days} days");
         }
     }

@@ -199,19 +199,25 @@ async fn prepare_undo(context: &Context, options: &Adopt) -> Result<Undo> {
     })
 }
 
-/// Says whether the table is ready and what is still unchecked, and lists the findings. If it is
-/// ready, also lists what changes.
+/// Says whether the table is ready and what is still unchecked, and lists the findings and the
+/// changes.
 fn summarize(adoption: &Adoption, plan: &AdoptionPlan) -> String {
     let mut text = readiness_text(adoption, plan);
     if let Some(watch) = &plan.watch {
         text += &format!("\n\n{watch}");
     }
-    text += &format!("\n{}", plan.report.findings_text());
-    if plan.report.is_ready() && !plan.consequences.is_empty() {
-        text += "\nWhat changes:\n";
-        for consequence in &plan.consequences {
-            text += &format!("  - {consequence}\n");
-        }
+    format!(
+        "{text}\n{}{}",
+        plan.report.findings_text(),
+        changes_text(plan)
+    )
+}
+
+/// What the adoption changes, now and later.
+fn changes_text(plan: &AdoptionPlan) -> String {
+    let mut text = format::bullets("What changes", &plan.consequences);
+    if let Some(forecast) = &plan.forecast {
+        text += &format::bullets("Forecast for an adoption today", &forecast.explanation);
     }
     text
 }
@@ -236,7 +242,7 @@ fn readiness_text(adoption: &Adoption, plan: &AdoptionPlan) -> String {
     };
     if !plan.key.is_empty() {
         text += &format!(
-            " The table's message key is {key}, and the table's size is {}.",
+            " The table's message key is {key}, and its size with indexes is {}.",
             format::bytes(plan.bytes)
         );
     }
@@ -261,13 +267,8 @@ fn explain_adoption(adoption: &Adoption, plan: &AdoptionPlan, options: &Adopt) -
     text += &summarize(adoption, plan);
     text += &plan.report.notes_text();
 
-    if let Some(worth) = &plan.worth
-        && !worth.reasons.is_empty()
-    {
-        text += "\nReasons for the recommendation:\n";
-        for reason in &worth.reasons {
-            text += &format!("  - {reason}\n");
-        }
+    if let Some(worth) = &plan.worth {
+        text += &format::bullets("Reasons for the recommendation", &worth.reasons);
     }
 
     let shows_steps = plan.report.is_ready() || options.sql;

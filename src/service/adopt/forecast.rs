@@ -1,0 +1,166 @@
+//! The forecast of an adoption: when the daily partitions take over, when the original table goes,
+//! and the disk space that this needs. The dates are the planner's, and the sizes follow from them.
+
+use chrono::{DateTime, TimeDelta, Utc};
+use serde::Serialize;
+
+use super::{memory::FILTER_BYTES_PER_MESSAGE, usage::Usage};
+use crate::service::{
+    format,
+    inbox::{Inbox, OnExpiry, Policy},
+    plan::{self, Conditions},
+};
+
+/// Within this time, the original table and the first daily partition have both been closed.
+const SIMULATED_DAYS: u16 = 4;
+
+#[derive(Serialize)]
+pub(crate) struct Forecast {
+    daily_partitions_from: DateTime<Utc>,
+    original_removed_at: DateTime<Utc>,
+    /// `None` if the table has no statistics.
+    disk: Option<DiskSpace>,
+    /// The forecast and its assumptions in sentences.
+    pub(crate) explanation: Vec<String>,
+}
+
+#[derive(Serialize)]
+struct DiskSpace {
+    /// The size just before the original table is removed, unless the long run needs more.
+    peak_bytes: i64,
+    /// The sizes just after and just before the removal of a daily partition.
+    long_run_min_bytes: i64,
+    long_run_max_bytes: i64,
+    rows_per_day: i64,
+    bytes_per_row: i64,
+}
+
+struct Dates {
+    now: DateTime<Utc>,
+    daily_partitions_from: DateTime<Utc>,
+    original_removed_at: DateTime<Utc>,
+    /// The time from the start of a daily partition to its removal.
+    partition_lifetime: TimeDelta,
+}
+
+impl Forecast {
+    /// `inbox` is the inbox just after the switch, and `bytes` its size. `None` if nothing expires.
+    pub(super) fn new(
+        inbox: &Inbox,
+        bytes: i64,
+        usage: &Usage,
+        now: DateTime<Utc>,
+    ) -> Option<Self> {
+        let dates = Dates::forecast(inbox, now)?;
+        let disk = DiskSpace::estimate(inbox, bytes, usage, &dates);
+
+        let mut explanation = dates.explain(inbox.policy());
+        match &disk {
+            Some(disk) => explanation.extend(disk.explain(inbox.policy(), usage)),
+            None => explanation.push(
+                "The disk space cannot be estimated, because the table has no statistics. If it \
+                 has rows, run `analyze` on it before a dry run."
+                    .into(),
+            ),
+        }
+        Some(Self {
+            daily_partitions_from: dates.daily_partitions_from,
+            original_removed_at: dates.original_removed_at,
+            disk,
+            explanation,
+        })
+    }
+}
+
+impl Dates {
+    fn forecast(inbox: &Inbox, now: DateTime<Utc>) -> Option<Self> {
+        let mut removals =
+            plan::forecast_removals(inbox.clone(), Conditions::at(now), SIMULATED_DAYS);
+        let (_, original_removed_at) = removals.pop_first()?;
+        let (first_day, first_day_removed_at) = removals.pop_first()?;
+        let start = first_day.from.instant()?;
+        Some(Self {
+            now,
+            daily_partitions_from: start.max(now),
+            original_removed_at,
+            partition_lifetime: first_day_removed_at - start,
+        })
+    }
+
+    fn explain(&self, policy: &Policy) -> Vec<String> {
+        let start = if self.daily_partitions_from == self.now {
+            "immediately".into()
+        } else {
+            format!("from {}", format::time(self.daily_partitions_from))
+        };
+        let removed = match policy.on_expiry {
+            OnExpiry::Drop => "dropped",
+            OnExpiry::Keep => "detached",
+        };
+        let condition = match policy.keep_while {
+            Some(_) => ", unless a row matches --keep-while",
+            None => "",
+        };
+        vec![
+            format!("New rows go into daily partitions {start}."),
+            format!(
+                "The original table is {removed} with all its rows on {} {}{condition}.",
+                format::date(self.original_removed_at),
+                self.original_removed_at.format("%Y"),
+            ),
+        ]
+    }
+}
+
+impl DiskSpace {
+    fn estimate(inbox: &Inbox, bytes: i64, usage: &Usage, dates: &Dates) -> Option<Self> {
+        let day = TimeDelta::days(1);
+        let rows_per_day = usage.volume(&[], inbox.policy().retention?).per_day;
+        let rows_in = |time: TimeDelta| rows_per_day * time.num_minutes() / day.num_minutes();
+        let row_bytes = usage.row_bytes?;
+        let filter_bytes = match inbox.guard {
+            Some(_) => FILTER_BYTES_PER_MESSAGE,
+            None => 0,
+        };
+        let bytes_per_row = row_bytes + filter_bytes;
+
+        // New rows fill the space of deleted ones before the original table grows.
+        let original_rows = usage.rows + rows_in(dates.daily_partitions_from - dates.now);
+        let original_bytes = bytes.max(original_rows * row_bytes) + original_rows * filter_bytes;
+        let later_rows = rows_in(dates.original_removed_at - dates.daily_partitions_from);
+
+        let long_run_max_bytes = rows_in(dates.partition_lifetime) * bytes_per_row;
+        Some(Self {
+            peak_bytes: long_run_max_bytes.max(original_bytes + later_rows * bytes_per_row),
+            long_run_min_bytes: rows_in(dates.partition_lifetime - day) * bytes_per_row,
+            long_run_max_bytes,
+            rows_per_day,
+            bytes_per_row,
+        })
+    }
+
+    fn explain(&self, policy: &Policy, usage: &Usage) -> Vec<String> {
+        let mut sizes = format!(
+            "The inbox needs about {} of disk space at its peak, and {} to {} in the long run.",
+            format::bytes(self.peak_bytes),
+            format::bytes(self.long_run_min_bytes),
+            format::bytes(self.long_run_max_bytes),
+        );
+        if policy.on_expiry == OnExpiry::Keep {
+            sizes += " Detached tables need further space until you drop them.";
+        }
+
+        let origin = match usage.rows_per_day {
+            Some(_) => "comes from the timestamps that the last `analyze` sampled",
+            None => "is right only if the table now holds the rows of one retention period",
+        };
+        let assumptions = format!(
+            "These estimates assume {} a day, {} bytes for each row including indexes and any \
+             duplicate filter, no bloat from updates, and that partitions are removed on time. The \
+             daily rate {origin}.",
+            format::count(format::round_number(self.rows_per_day), "new row"),
+            self.bytes_per_row,
+        );
+        vec![sizes, assumptions]
+    }
+}
