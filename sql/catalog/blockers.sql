@@ -12,11 +12,25 @@ select
   backend_xmin is not null and usename is not null as has_snapshot,
   mode,
   granted,
-  -- A lock on an index is reported as a lock on the index's table.
-  case locktype when 'relation' then
-    coalesce((select indrelid from pg_index where indexrelid = relation), relation)::bigint
-  end as table_oid
+  table_oid::bigint,
+  -- The text of an autovacuum's query says so too, but is hidden from most roles.
+  exists (
+    select from pg_class where oid = table_oid and relkind = 'r' and (
+      age(relfrozenxid) > least(current_setting('autovacuum_freeze_max_age')::int,
+        substring(reloptions::text from 'autovacuum_freeze_max_age=([0-9]+)')::int)
+      or mxid_age(relminmxid) > current_setting('autovacuum_multixact_freeze_max_age')::int
+    )
+  ) as is_freeze_due,
+  case when locktype = 'advisory' and objsubid = 1 then
+    classid::bigint << 32 | objid::bigint
+  end as advisory_key
 from lock
+-- A lock on an index is reported as a lock on the index's table.
+cross join lateral (
+  select case locktype when 'relation' then
+    coalesce((select indrelid from pg_index where indexrelid = relation), relation)
+  end as table_oid
+) as locked
 left join pg_stat_activity using (pid)
 left join (
   select virtualtransaction, gid, prepared

@@ -11,7 +11,7 @@ use super::{
     plan::AdoptionPlan,
     replace,
     report::Readiness,
-    step::{AdoptionStep, lock_adoptions},
+    step::{AdoptionStep, check_maintenance, lock_adoptions},
     stored_rows,
     traffic::Traffic,
     watch::{self, Watch},
@@ -70,6 +70,7 @@ impl Adoption {
             plan.forecast = None;
         }
 
+        plan.report.add(check_maintenance(session, &table).await?);
         if self.must_replace(&table) {
             self.assess_statements(session, &table, &mut plan).await?;
         }

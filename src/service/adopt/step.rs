@@ -4,12 +4,16 @@ use std::time::Duration;
 
 use serde::Serialize;
 
+use super::report::Finding;
 use crate::service::{
     error::{ErrorKind, Result},
     inbox::Parent,
     postgres::{
-        Part, Role, Script, Session, Sql, advisory_locks, ddl::lock_limits, retries, scan_limit,
-        sql,
+        Part, Role, Script, Session, Sql, advisory_locks,
+        catalog::blockers::{self, Awaited},
+        ddl::lock_limits,
+        retries, scan_limit, sql,
+        waits::{self, LONG_WAIT},
     },
 };
 
@@ -116,19 +120,38 @@ pub(super) async fn lock_adoptions(session: &mut Session) -> Result<()> {
     Ok(())
 }
 
-/// Describes inboxd's oldest running statement in this database, such as `35 s, building index:
-/// scanning table, 43 %`. `None` if no statement has run for a second.
-pub(crate) async fn step_progress(session: &mut Session) -> Result<Option<String>> {
+/// Warns of a running vacuum or index build, for which an exclusive step would wait.
+pub(super) async fn check_maintenance(
+    session: &mut Session,
+    table: &Parent,
+) -> Result<Option<Finding>> {
+    let found = blockers::find(session, Awaited::Maintenance(table)).await?;
+    Ok(found.first().map(|blocker| {
+        Finding::warning(
+            "a vacuum against wraparound or other maintenance is running on the table",
+            format!("{blocker}. The conversion will wait for it to end, without blocking inserts"),
+        )
+    }))
+}
+
+/// Describes the statement of the session `pid`, such as `35 s, building index: scanning table,
+/// 43 %`, and reports whom it waits for. `None` unless the statement has been running for long.
+pub(crate) async fn step_progress(session: &mut Session, pid: i32) -> Result<Option<String>> {
     let query = sql!(
         "select concat_ws(', ', round(extract(epoch from now() - query_start)) || ' s',
-           coalesce(phase, 'still working'),
+           coalesce(phase,
+             case wait_event_type when 'Lock' then 'still waiting' else 'still working' end),
            100 * greatest(blocks_done, tuples_done)
-             / nullif(greatest(blocks_total, tuples_total), 0) || ' %',
-           'session ' || nullif(current_locker_pid, 0))
+             / nullif(greatest(blocks_total, tuples_total), 0) || ' %')
          from pg_stat_activity left join pg_stat_progress_create_index using (pid)
-         where application_name = 'inboxd' and pg_stat_activity.datname = current_database()
-           and state = 'active' and query_start < now() - interval '1 second'
-         order by query_start limit 1"
+         where pid = {pid} and state = 'active'
+           and query_start < now() - {LONG_WAIT} * interval '1 ms'",
+        pid,
+        LONG_WAIT
     );
-    session.fetch_value(&Role::Login, query).await
+    let progress: Option<String> = session.fetch_value(&Role::Login, query).await?;
+    if progress.is_some() {
+        waits::report(session, Awaited::LockOfSession(pid)).await;
+    }
+    Ok(progress)
 }

@@ -17,7 +17,7 @@ use crate::service::{
     format,
     health::Snapshot,
     inbox::{Parent, PartitionBy, QualifiedName},
-    postgres::{Session, catalog},
+    postgres::{Database, catalog},
     run::{Context, command::Command, control_schema},
 };
 
@@ -59,12 +59,8 @@ pub(super) async fn ask_and_adopt(context: &Context, options: &Adopt) -> Result<
     }
 
     let mut session = context.database.connect().await?;
-    // The adoption keeps its own session busy, so a second one reads the progress.
-    let progress_session = context.database.connect().await?;
-    let progress = tokio::spawn(poll_step_progress(progress_session));
-    let result = adoption.apply(&mut session, print_progress).await;
-    progress.abort();
-    result?;
+    let pid = session.backend.pid;
+    with_step_progress(context, pid, adoption.apply(&mut session, print_progress)).await?;
 
     Ok(adoption)
 }
@@ -111,7 +107,8 @@ pub(super) async fn undo(context: &Context, options: &Adopt) -> Result<Output> {
     }
 
     let mut session = context.database.connect().await?;
-    let undone = undo.apply(&mut session, print_progress).await?;
+    let pid = session.backend.pid;
+    let undone = with_step_progress(context, pid, undo.apply(&mut session, print_progress)).await?;
     let mut json = json!(undone);
     json["inbox"] = json!(name);
     Output::new(&json, explain_undone(name, &undone))
@@ -329,7 +326,7 @@ fn explain_undone(name: &QualifiedName, undone: &Undone) -> String {
     text
 }
 
-fn print_progress(text: &str) {
+pub(super) fn print_progress(text: &str) {
     print_note(format!("inboxd: {text}"));
 }
 
@@ -349,12 +346,21 @@ async fn confirm(question: String) -> Result<()> {
     Ok(())
 }
 
-/// Prints the progress of a long step every few seconds. The watch prints its own progress.
-async fn poll_step_progress(mut session: Session) {
+/// Awaits `work`, and meanwhile prints the progress of the long statements of its session `pid`.
+async fn with_step_progress<T>(context: &Context, pid: i32, work: impl Future<Output = T>) -> T {
+    let progress = tokio::spawn(poll_step_progress(context.database.clone(), pid));
+    let result = work.await;
+    progress.abort();
+    result
+}
+
+async fn poll_step_progress(database: Database, pid: i32) {
     loop {
         tokio::time::sleep(PROGRESS_INTERVAL).await;
-        // An error only costs a line of progress, and must not stop the adoption.
-        if let Ok(Some(work)) = step_progress(&mut session).await {
+        // An error only costs a line of progress, and must not stop the work.
+        if let Ok(mut session) = database.connect().await
+            && let Ok(Some(work)) = step_progress(&mut session, pid).await
+        {
             print_progress(&format!("  {work}"));
         }
     }

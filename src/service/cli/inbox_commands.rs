@@ -23,7 +23,7 @@ use crate::service::{
         check::{self, Checker},
     },
     inbox::{Day, Identifier},
-    postgres::{RunRecord, Session, Store},
+    postgres::{RunRecord, Session, Store, waits::WaitLog},
     run::{self, Context, FinishedRun},
 };
 
@@ -286,6 +286,10 @@ async fn adopt(context: &Context, options: &Adopt, arguments: &Arguments) -> Res
     if options.dry_run {
         return show_adoption(context, options, arguments).await;
     }
+
+    let mut context = context.clone();
+    context.database.wait_log = Some(WaitLog::new(adopt_dialog::print_progress));
+    let context = &context;
     if options.cancel {
         let context = adopt_dialog::cancel_undo(context, options).await?;
         let run = run::run_after_repair(&context, run::log_progress).await?;

@@ -5,7 +5,7 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep};
 use tokio_util::sync::CancellationToken;
 
-use super::{Role, Session, sql};
+use super::{Role, Session, catalog::blockers::Awaited, sql, waits::Wait};
 use crate::service::error::{Error, Result};
 
 /// The key of the run lock is the word "inboxd" in ASCII.
@@ -133,6 +133,7 @@ async fn acquire(
     stop: &CancellationToken,
 ) -> Result<bool> {
     let deadline = Instant::now() + MAX_WAIT;
+    let mut wait = Wait::begin();
     while !stop.is_cancelled() {
         if try_acquire(session, lock).await? {
             return Ok(true);
@@ -143,6 +144,8 @@ async fn acquire(
                 "To find its session, look for application_name = 'inboxd' in pg_stat_activity",
             ));
         }
+        wait.report_if_long(session, Awaited::AdvisoryLock(lock))
+            .await;
         sleep(POLL_INTERVAL).await;
     }
     Ok(false)

@@ -21,6 +21,7 @@ pub(crate) mod steps;
 pub(crate) mod store;
 mod template;
 pub(crate) mod test_insert;
+pub(crate) mod waits;
 
 pub(crate) use self::{
     catalog::blockers::WaitsFor,

@@ -5,7 +5,11 @@ use std::time::{Duration, Instant};
 
 use tokio::time::sleep;
 
-use super::{Script, Session, WaitsFor, catalog::blockers};
+use super::{
+    Script, Session, WaitsFor,
+    catalog::blockers::{self, Awaited},
+    waits::Wait,
+};
 use crate::service::{
     error::{ErrorKind, Result},
     inbox::Parent,
@@ -41,6 +45,7 @@ pub(crate) async fn while_busy<Work: Attempt>(
     retries: usize,
 ) -> Result<Work::Output> {
     let mut retries_left = retries;
+    let mut wait = Wait::begin();
     loop {
         let start = Instant::now();
         let error = match work.attempt(session).await {
@@ -53,6 +58,8 @@ pub(crate) async fn while_busy<Work: Attempt>(
             return Err(blockers::explain(session, parent, waits_for, waited, error).await);
         }
         retries_left -= 1;
+        let awaited = Awaited::Transactions(parent, waits_for);
+        wait.report_if_long(session, awaited).await;
         sleep(RETRY_DELAY).await;
     }
 }

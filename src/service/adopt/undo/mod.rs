@@ -31,7 +31,13 @@ use self::{
     give_back::GiveBack,
     pin::{Pin, Target},
 };
-use super::{facts::Source, report::Report, standby, step::lock_adoptions, watch};
+use super::{
+    facts::Source,
+    report::Report,
+    standby,
+    step::{check_maintenance, lock_adoptions},
+    watch,
+};
 use crate::service::{
     error::{Error, ErrorKind, Result},
     inbox::{Defect, Inbox, Parent, Partition, QualifiedName, Stage},
@@ -88,6 +94,7 @@ impl Undo {
 
         let observation = self.context.observe(session).await?;
         report.add(observation.pause.as_ref().map(refusals::explain_pause));
+        report.add(check_maintenance(session, &table).await?);
 
         let standby_note = standby::note(&observation.server);
         let inbox = observation.only_inbox(&self.context.scope)?;

@@ -15,7 +15,10 @@ use crate::service::{
     error::{Error, ErrorKind, Result},
     format,
     inbox::{GuardState, Inbox, Partition, QualifiedName},
-    postgres::{Role, Session, Sql, ddl::partitions, key_sql, sql, sql_file},
+    postgres::{
+        Role, Session, Sql, WaitsFor, catalog::blockers::Awaited, ddl::partitions, key_sql, sql,
+        sql_file, waits::Wait,
+    },
 };
 
 /// A consumer that delivers one of a batch's keys waits for the batch, so it must be short.
@@ -94,6 +97,7 @@ pub(super) async fn move_all_rows(
 
     progress(&format!("move the rows of {}", day.name));
     let mut mover = Mover::new(inbox, guard, day);
+    let mut wait = Wait::begin();
     loop {
         for leaf in read_leaves(session, day).await? {
             mover.move_rows_of_leaf(session, &leaf, progress).await?;
@@ -109,6 +113,8 @@ pub(super) async fn move_all_rows(
             );
             return Err(Error::new(ErrorKind::Refused, message));
         }
+        let writers = Awaited::Transactions(&inbox.parent, WaitsFor::Writers);
+        wait.report_if_long(session, writers).await;
         tokio::time::sleep(PAUSE_BETWEEN_PASSES).await;
     }
 }

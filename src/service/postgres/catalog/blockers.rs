@@ -33,6 +33,19 @@ pub(crate) enum WaitsFor {
     Snapshots,
 }
 
+/// What a command is waiting for.
+#[derive(Clone, Copy)]
+pub(crate) enum Awaited<'a> {
+    /// The lock for which the session with this pid is queued.
+    LockOfSession(i32),
+    /// One of inboxd's advisory locks.
+    AdvisoryLock(i64),
+    /// The end of the long transactions that use a table.
+    Transactions(&'a Parent, WaitsFor),
+    /// The end of a vacuum or an index build on a table.
+    Maintenance(&'a Parent),
+}
+
 /// Another transaction's lock. Details of other roles' sessions need `pg_read_all_stats`.
 #[derive(Deserialize)]
 pub(crate) struct Blocker {
@@ -45,6 +58,41 @@ pub(crate) struct Blocker {
     gid: Option<String>,
     since: Option<DateTime<Utc>>,
     table_oid: Option<u32>,
+    /// Whether the table is so old that an autovacuum of it runs against wraparound.
+    is_freeze_due: bool,
+}
+
+/// Returns the first few sessions that a command is waiting for, the oldest first.
+pub(crate) async fn find(session: &mut Session, awaited: Awaited<'_>) -> Result<Vec<Blocker>> {
+    let mut blockers = match awaited {
+        Awaited::LockOfSession(pid) => {
+            // A prepared transaction has no pid, and is listed as 0.
+            let condition = sql!(
+                "coalesce(pid, 0) in (select unnest(pg_blocking_pids({pid})))",
+                pid
+            );
+            read_locks(session, &condition).await?
+        }
+        Awaited::AdvisoryLock(key) => {
+            read_locks(session, &sql!("granted and advisory_key = {key}", key)).await?
+        }
+        Awaited::Transactions(table, waits_for) => {
+            let mut found =
+                find_statement_blockers(session, table, waits_for, LONG_LOCK * 2).await?;
+            found.retain(|blocker| !blocker.yields());
+            found
+        }
+        Awaited::Maintenance(table) => {
+            let condition =
+                sql!("granted and mode = 'ShareUpdateExclusiveLock' and application <> 'inboxd'");
+            let mut found = read_locks(session, &condition).await?;
+            found.retain(|blocker| blocker.is_lock_on(table) && !blocker.yields());
+            found
+        }
+    };
+    blockers.dedup_by(|a, b| a.id == b.id);
+    blockers.truncate(MAX_NAMED);
+    Ok(blockers)
 }
 
 /// Adds the blocking transactions to the error of a statement that timed out after `waited`.
@@ -204,6 +252,48 @@ async fn read_locks(session: &mut Session, condition: &Sql) -> Result<Vec<Blocke
 }
 
 impl Blocker {
+    /// Only autovacuum locks tables without a role. Its `backend_type` is hidden from most roles.
+    fn is_autovacuum(&self) -> bool {
+        self.pid.is_some() && self.role.is_none()
+    }
+
+    /// Whether the server cancels it when another session waits for its lock.
+    fn yields(&self) -> bool {
+        self.is_autovacuum() && !self.is_freeze_due
+    }
+
+    fn is_inboxd(&self) -> bool {
+        self.application.as_deref() == Some("inboxd")
+    }
+
+    /// Identifies the transaction. inboxd keeps its locks across transactions, so its pid counts.
+    pub(crate) fn identity(&self) -> String {
+        match self.pid {
+            Some(pid) if self.is_inboxd() => pid.to_string(),
+            Some(_) | None => self.id.clone(),
+        }
+    }
+
+    /// What the operator of a command that waits for it can do, without the last full stop.
+    pub(crate) fn choices(&self) -> String {
+        let choices = "You can wait, or press Ctrl-C and repeat the command later";
+        match self.pid {
+            Some(pid) if self.is_autovacuum() => format!(
+                "A vacuum against wraparound does not cancel itself, and pg_stat_progress_vacuum \
+                 shows its progress. Inserts are not blocked. {choices}. A superuser can cancel \
+                 the vacuum with `select pg_cancel_backend({pid})`, but it soon starts again"
+            ),
+            Some(_) if self.is_inboxd() => choices.into(),
+            Some(pid) => format!(
+                "{choices}. To end that session and roll back its work, run \
+                 `select pg_terminate_backend({pid})`"
+            ),
+            None => format!(
+                "{choices}. Its owner can end it with `commit prepared` or `rollback prepared`"
+            ),
+        }
+    }
+
     /// Whether this lock is on the inbox, on one of its partitions, or on an object of its guard.
     pub(crate) fn is_lock_on(&self, inbox: &Parent) -> bool {
         let Some(oid) = self.table_oid else {
@@ -216,21 +306,33 @@ impl Blocker {
 
 impl fmt::Display for Blocker {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        if let Some(pid) = self.pid {
-            let role = self.role.as_ref().map(|role| format!("role {role}"));
-            let known: Vec<&String> = [&self.application, &role, &self.state]
-                .into_iter()
-                .flatten()
-                .filter(|text| !text.is_empty())
-                .collect();
-            let known = format::tuple(&known);
-            write!(f, "Session {pid} {known} has a transaction open")?;
-        } else {
-            let gid = self.gid.as_deref().unwrap_or_default();
-            write!(
-                f,
-                "The prepared transaction '{gid}' has been waiting for a commit or a rollback"
-            )?;
+        match self.pid {
+            Some(pid) if self.is_autovacuum() => {
+                write!(f, "Session {pid} (autovacuum) has been vacuuming the table")?;
+            }
+            Some(pid) if self.is_inboxd() => {
+                return write!(
+                    f,
+                    "Session {pid} (inboxd) is busy with a maintenance run or another command"
+                );
+            }
+            Some(pid) => {
+                let role = self.role.as_ref().map(|role| format!("role {role}"));
+                let known: Vec<&String> = [&self.application, &role, &self.state]
+                    .into_iter()
+                    .flatten()
+                    .filter(|text| !text.is_empty())
+                    .collect();
+                let known = format::tuple(&known);
+                write!(f, "Session {pid} {known} has a transaction open")?;
+            }
+            None => {
+                let gid = self.gid.as_deref().unwrap_or_default();
+                write!(
+                    f,
+                    "The prepared transaction '{gid}' has been waiting for a commit or a rollback"
+                )?;
+            }
         }
         if let Some(since) = self.since {
             write!(f, " since {}", format::time(since))?;

@@ -12,7 +12,10 @@ use super::{
     turns::{Turn, TurnLength, Turns},
     url::Host,
 };
-use crate::service::error::{Error, ErrorKind, Result};
+use crate::service::{
+    error::{Error, ErrorKind, Result},
+    postgres::waits::WaitLog,
+};
 
 /// If a host has not responded after this time, the next host is tried in parallel.
 const HEAD_START: Duration = Duration::from_secs(2);
@@ -28,6 +31,8 @@ pub(crate) struct Database {
     pub(crate) name: Option<String>,
     url: Arc<UrlSource>,
     pub(crate) heartbeat: Heartbeat,
+    /// Where its sessions explain their long waits. `None` if they wait silently.
+    pub(crate) wait_log: Option<WaitLog>,
     takes_turns: bool,
 }
 
@@ -37,6 +42,7 @@ impl Database {
             name,
             url: Arc::new(url.into()),
             heartbeat: Heartbeat::default(),
+            wait_log: None,
             takes_turns: true,
         }
     }
@@ -151,7 +157,8 @@ impl Database {
             host: host.clone(),
             options: url.options(host)?,
         };
-        let session = Session::open(endpoint, self.heartbeat.clone()).await?;
+        let mut session = Session::open(endpoint, self.heartbeat.clone()).await?;
+        session.wait_log = self.wait_log.clone();
         if session.backend.is_read_only && url.requires_writes {
             return Err(Error::new(
                 ErrorKind::Unreachable,

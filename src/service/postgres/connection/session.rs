@@ -21,6 +21,7 @@ use crate::service::{
         role::{Login, Returns},
         script::{LOCK_TIMEOUT, STATEMENT_TIMEOUT, Scope},
         sql, sql_file,
+        waits::WaitLog,
     },
 };
 
@@ -36,13 +37,14 @@ pub(crate) struct Session {
     /// If set, a statement is cancelled when it holds up a migration, or waits for a cursor: see
     /// `deadline.rs`.
     pub(crate) yields_to_migrations: bool,
+    pub(crate) wait_log: Option<WaitLog>,
     pub(crate) backend: Backend,
 }
 
 /// The row of `sql/catalog/session.sql`.
 #[derive(Debug, Default, Deserialize)]
 pub(crate) struct Backend {
-    pid: i32,
+    pub(crate) pid: i32,
     connected_at: DateTime<Utc>,
     pub(crate) is_read_only: bool,
     pub(crate) has_citus: bool,
@@ -61,6 +63,7 @@ impl Session {
             prepared: HashMap::new(),
             turn: None,
             yields_to_migrations: false,
+            wait_log: None,
             // A placeholder: reading the real values below needs a session.
             backend: Backend::default(),
         };
