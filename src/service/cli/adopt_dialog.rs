@@ -46,14 +46,19 @@ pub(super) async fn dry_run(context: &Context, options: &Adopt) -> Result<Output
 }
 
 /// Adopts the table. A run must follow, which creates its next days.
+///
+/// An adoption can need several attempts. So it explains its changes only before it asks for
+/// confirmation, or else after it has succeeded.
 pub(super) async fn ask_and_adopt(context: &Context, options: &Adopt) -> Result<Adoption> {
     let adoption = prepare_adoption(context, options).await?;
     let plan = plan_adoption(&adoption).await?;
-    let text = consumer_change_text(&plan) + &summarize(&adoption, &plan);
-    ensure!(plan.report.is_ready(), "{}", text.trim_end());
+    let answer = readiness_text(&adoption, &plan) + "\n" + &plan.report.findings_text();
+    ensure!(plan.report.is_ready(), "{}", answer.trim_end());
 
-    print_note(text);
-    if !options.yes && !plan.is_done() {
+    if options.yes || plan.is_done() {
+        print_note(answer);
+    } else {
+        print_note(consumer_change_text(&plan) + &summarize(&adoption, &plan));
         let name = &adoption.name;
         confirm(format!("For more details, use --dry-run. Adopt {name}?")).await?;
     }
@@ -62,6 +67,9 @@ pub(super) async fn ask_and_adopt(context: &Context, options: &Adopt) -> Result<
     let pid = session.backend.pid;
     with_step_progress(context, pid, adoption.apply(&mut session, print_progress)).await?;
 
+    if options.yes && !plan.is_done() {
+        print_note(changes_text(&plan));
+    }
     Ok(adoption)
 }
 
