@@ -13,7 +13,8 @@ select
   mode,
   granted,
   table_oid::bigint,
-  -- The text of an autovacuum's query says so too, but is hidden from most roles.
+  -- backend_type and query would tell these two, but are hidden from most roles.
+  datid is not null and usesysid is null as is_autovacuum,
   exists (
     select from pg_class where oid = table_oid and relkind = 'r' and (
       age(relfrozenxid) > least(current_setting('autovacuum_freeze_max_age')::int,

@@ -56,7 +56,12 @@ pub(super) async fn ask_and_adopt(context: &Context, options: &Adopt) -> Result<
     ensure!(plan.report.is_ready(), "{}", answer.trim_end());
 
     if options.yes || plan.is_done() {
-        print_note(answer);
+        // Without a watch, nothing else warns of a conflict target.
+        let warning = match options.watch {
+            Some(Duration::ZERO) => consumer_change_text(&plan),
+            Some(_) | None => String::new(),
+        };
+        print_note(warning + &answer);
     } else {
         print_note(consumer_change_text(&plan) + &summarize(&adoption, &plan));
         let name = &adoption.name;

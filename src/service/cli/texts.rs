@@ -13,7 +13,7 @@ use crate::service::{
     health::{InboxView, Problem, Snapshot, Status},
     inbox::{Day, Inbox, PartitionBy, QualifiedName},
     inspect,
-    plan::{Action, changes_policy},
+    plan::changes_policy,
     postgres::{
         Event, RunRecord, StepRecord,
         ddl::default_table::{NO_CONFLICT_TARGET, example_insert_sql},

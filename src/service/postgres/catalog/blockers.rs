@@ -58,6 +58,7 @@ pub(crate) struct Blocker {
     gid: Option<String>,
     since: Option<DateTime<Utc>>,
     table_oid: Option<u32>,
+    is_autovacuum: bool,
     /// Whether the table is so old that an autovacuum of it runs against wraparound.
     is_freeze_due: bool,
 }
@@ -252,14 +253,9 @@ async fn read_locks(session: &mut Session, condition: &Sql) -> Result<Vec<Blocke
 }
 
 impl Blocker {
-    /// Only autovacuum locks tables without a role. Its `backend_type` is hidden from most roles.
-    fn is_autovacuum(&self) -> bool {
-        self.pid.is_some() && self.role.is_none()
-    }
-
     /// Whether the server cancels it when another session waits for its lock.
     fn yields(&self) -> bool {
-        self.is_autovacuum() && !self.is_freeze_due
+        self.is_autovacuum && !self.is_freeze_due
     }
 
     fn is_inboxd(&self) -> bool {
@@ -278,7 +274,7 @@ impl Blocker {
     pub(crate) fn choices(&self) -> String {
         let choices = "You can wait, or press Ctrl-C and repeat the command later";
         match self.pid {
-            Some(pid) if self.is_autovacuum() => format!(
+            Some(pid) if self.is_autovacuum => format!(
                 "A vacuum against wraparound does not cancel itself, and pg_stat_progress_vacuum \
                  shows its progress. Inserts are not blocked. {choices}. A superuser can cancel \
                  the vacuum with `select pg_cancel_backend({pid})`, but it soon starts again"
@@ -307,7 +303,7 @@ impl Blocker {
 impl fmt::Display for Blocker {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self.pid {
-            Some(pid) if self.is_autovacuum() => {
+            Some(pid) if self.is_autovacuum => {
                 write!(f, "Session {pid} (autovacuum) has been vacuuming the table")?;
             }
             Some(pid) if self.is_inboxd() => {
