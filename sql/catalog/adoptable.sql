@@ -194,9 +194,9 @@ select
     from tree join pg_class using (oid) where is_leaf order by oid
   ) as leaves,
   array(select to_json(dependent) from dependent order by kind, name) as dependents,
-  exists (
-    select from index where indrelid = source.oid and is_valid and not is_unique
-  ) as has_plain_index,
+  array(
+    select name from index where indrelid = source.oid and is_valid and not is_unique
+  ) as plain_indexes,
   reloptions || array(
     select 'toast.' || unnest(toast.reloptions) from pg_class as toast
     where toast.oid = source.reltoastrelid

@@ -28,8 +28,8 @@ pub(super) struct Source {
     /// The table itself, or the partitions that hold its rows.
     pub(super) leaves: Vec<Leaf>,
     pub(super) dependents: Vec<Dependent>,
-    /// Whether it has an index that is not unique, which the inbox gets too.
-    pub(super) has_plain_index: bool,
+    /// The indexes that are not unique, which the inbox gets too.
+    pub(super) plain_indexes: Vec<QualifiedName>,
     pub(super) storage_parameters: Vec<String>,
     /// The size with all indexes, as `inboxd status` reports it.
     pub(super) bytes: i64,

@@ -156,8 +156,8 @@ impl DiskSpace {
         };
         let assumptions = format!(
             "These estimates assume {} a day, {} bytes for each row including indexes and any \
-             duplicate filter, no bloat from updates, and that partitions are removed on time. The \
-             daily rate {origin}.",
+             duplicate filter, no bloat from updates, and that partitions are removed on time. \
+             The daily rate {origin}.",
             format::count(format::round_number(self.rows_per_day), "new row"),
             self.bytes_per_row,
         );

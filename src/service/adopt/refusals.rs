@@ -316,7 +316,7 @@ pub(super) fn check_partition_schema(
 ) -> Option<Finding> {
     let schema = settings.partition_schema.as_ref()?;
     let has_own_key = settings.partition_by == Some(PartitionBy::MessageId);
-    let copies_indexes = source.has_plain_index || has_own_key;
+    let copies_indexes = !source.plain_indexes.is_empty() || has_own_key;
     if *schema != table.name.schema || !copies_indexes {
         return None;
     }

@@ -101,8 +101,7 @@ impl Switch<'_> {
         }
     }
 
-    /// The first day that takes new rows after the switch. The switch creates its partition, unless
-    /// it is the old table's day.
+    /// The first day that takes new rows after the switch.
     fn first_open_day(&self) -> Day {
         if self.source.is_partitioned {
             self.today.max(self.old_day().plus(1))
@@ -196,6 +195,9 @@ impl Switch<'_> {
         if self.is_guarded() {
             before.extend(guard::create_sql(inbox, self.first_open_day()));
         }
+        if let Some(target) = self.first_partition() {
+            before.extend(self.create_partition_sql(&target));
+        }
 
         let title = format!(
             "convert {} into an inbox, with the original table as its partition {old}",
@@ -243,8 +245,8 @@ impl Switch<'_> {
             locked.push(guard::triggers_sql(inbox));
         }
 
-        if self.first_open_day() > self.old_day() {
-            locked.extend(self.create_first_day_sql(old));
+        if let Some(target) = self.first_partition() {
+            locked.push(partitions::attach_sql(&target, inbox));
         }
         if self.is_guarded() && !self.source.is_partitioned {
             // The record is a comment on the guard's trigger, which must exist by now.
@@ -256,18 +258,33 @@ impl Switch<'_> {
         locked
     }
 
-    /// Creates the first daily partition, with the further unique keys of the old table.
-    fn create_first_day_sql(&self, old: &QualifiedName) -> Vec<Sql> {
-        let mut inbox = self.inbox.clone();
-        // An ordinary table has by now taken its indexes along into the partitions' schema.
-        if !self.source.is_partitioned
-            && let Some(table) = inbox.parent.partitions.first_mut()
-        {
-            for index in &mut table.unique_indexes {
-                index.name = old.sibling(&index.name.name);
-            }
-        }
-        partitions::create_day_sql(&inbox, self.first_open_day())
+    /// The daily partition that inserts need at once. `None` if the old table goes on taking rows.
+    fn first_partition(&self) -> Option<Target> {
+        let day = self.first_open_day();
+        (day > self.old_day()).then(|| Target {
+            partition: self.inbox.object_names().partition(day),
+            range: day.into(),
+        })
+    }
+
+    /// Creates that partition after the model of the old table. This comes before the lock, because
+    /// even the build of an empty index waits for the disk.
+    fn create_partition_sql(&self, target: &Target) -> Vec<Sql> {
+        let partition = &target.partition;
+        let mut statements = partitions::create_sql(target, self.inbox);
+        statements.extend(partitions::copy_indexes_sql(
+            partition,
+            &self.source.plain_indexes,
+        ));
+        statements.extend([
+            sql!(
+                "alter table {partition} drop constraint inboxd_adopt",
+                partition
+            ),
+            // `create_sql` may have set it, and the inbox's own indexes must not follow that.
+            sql!("set local default_tablespace = ''"),
+        ]);
+        statements
     }
 
     /// Makes the old table the partition for all days up to its own, and marks it as inboxd's.

@@ -293,8 +293,8 @@ pub(super) fn expiry_note(inbox: &Inbox) -> String {
         PartitionBy::MessageId => "",
     };
     format!(
-        "Messages expire after {} (--retention) and inboxd removes them, so stop your cleanup job. \
-         That period is a minimum: a key is remembered until its whole partition is \
+        "Messages expire after {} (--retention) and inboxd removes them, so stop your cleanup \
+         job. That period is a minimum: a key is remembered until its whole partition is \
          removed{restart}. If you use keys again on purpose, such as content hashes or time \
          windows, new messages can be skipped as duplicates.",
         format::duration(retention)

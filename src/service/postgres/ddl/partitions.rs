@@ -106,18 +106,26 @@ fn create_table_sql(target: &Target, inbox: &Inbox) -> Vec<Sql> {
 /// `None` if there are none to copy.
 fn copy_other_keys_sql(partition: &QualifiedName, newest: &Relation, inbox: &Inbox) -> Option<Sql> {
     // The oldest indexes come first. Copy only those that the table had when it became an inbox.
-    let indexes: Vec<String> = inbox
+    let indexes = inbox
         .key
         .other_indexes(newest)
         .take(inbox.stored.other_keys)
         .filter(|index| index.origin.table != *inbox.name())
-        .map(|index| index.name.quoted())
-        .collect();
+        .map(|index| &index.name);
+    copy_indexes_sql(partition, indexes)
+}
+
+/// Gives a new partition indexes like these. `None` if there are none.
+pub(crate) fn copy_indexes_sql<'a>(
+    partition: &QualifiedName,
+    indexes: impl IntoIterator<Item = &'a QualifiedName>,
+) -> Option<Sql> {
+    let indexes: Vec<String> = indexes.into_iter().map(QualifiedName::quoted).collect();
     if indexes.is_empty() {
         return None;
     }
     Some(sql!(
-        sql_file!("partitions/copy_unique_indexes"),
+        sql_file!("partitions/copy_indexes"),
         indexes,
         partition = partition.quoted()
     ))
