@@ -177,6 +177,8 @@ async fn the_dry_run_opens_with_the_conflict_target_the_recommendation_and_the_a
         "inboxd first observes the statements",
         "pg_stat_statements is not installed",
         "Messages expire after 30 days",
+        "If you use keys again",
+        "Forecast",
         "Good to know",
         "inbox_pkey",
         "`inboxd adopt --undo --inbox public.inbox`",

@@ -1,13 +1,16 @@
 //! `inboxd adopt` turns a table into an inbox, with its rows, grants and constraints.
 
 mod dry_run;
+mod empty_table;
 mod evidence;
+mod forecast;
 mod keys;
 mod under_load;
 mod undo;
 mod undo_compares;
 mod undo_twin;
 mod undo_under_load;
+mod waits;
 mod watch;
 mod writes;
 
@@ -23,6 +26,15 @@ async fn table_with_a_message() -> Scenario {
         .execute(&format!("{TABLE}; {}", insert(1)))
         .await;
     scenario
+}
+
+/// Leaves the table as an adoption does that is killed after it has added its column.
+async fn begin_adoption(scenario: &Scenario) {
+    let plan = scenario.ok(&["adopt", "--dry-run", "--json"]).await.json();
+    for step in &plan["steps"].as_array().unwrap()[..2] {
+        let statements: Vec<String> = serde_json::from_value(step["statements"].clone()).unwrap();
+        scenario.app.psql(&statements.join(";\n")).await.unwrap();
+    }
 }
 
 /// Runs the printed command that contains `word` in a shell.
@@ -123,11 +135,7 @@ async fn a_repeated_adoption_prints_its_change_of_the_policy() {
 #[ignore = "slow"]
 async fn an_interrupted_adoption_has_no_deadline() {
     let scenario = table_with_a_message().await;
-    let plan = scenario.ok(&["adopt", "--dry-run", "--json"]).await.json();
-    for step in &plan["steps"].as_array().unwrap()[..2] {
-        let statements: Vec<String> = serde_json::from_value(step["statements"].clone()).unwrap();
-        scenario.app.psql(&statements.join(";\n")).await.unwrap();
-    }
+    begin_adoption(&scenario).await;
     scenario.skip_days(60);
     assert_eq!(scenario.deliver(2).await, Ok(1));
     scenario.ok(&["adopt", "--yes"]).await;

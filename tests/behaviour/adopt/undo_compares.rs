@@ -345,7 +345,7 @@ async fn an_undo_keeps_no_lock_for_a_row_that_it_skips() {
     let table = "create table inbox (message_id int primary key)";
     scenario.app.execute(table).await;
     scenario.ok(&ADOPT).await;
-    scenario.live_days(2).await;
+    scenario.live_days(1).await;
     for first in (0..10_000).step_by(200) {
         let batch = format!("insert into inbox select {first} + generate_series(0, 199)");
         scenario.app.execute(&batch).await;

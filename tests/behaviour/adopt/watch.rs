@@ -335,12 +335,11 @@ async fn batches_with_pauses_are_refused_with_a_conflict_target_and_adopted_with
         text.contains("confirm that inserts continue") && !text.contains("NOT CONFIRMED"),
         "{text}"
     );
-    assert!(text.contains("have not been checked yet"), "{text}");
+    assert!(text.contains("period were not checked"), "{text}");
     for part_of_dry_run in ["Good to know", "Recommendation", "Steps:", "WARNING"] {
         assert!(!text.contains(part_of_dry_run), "{text}");
     }
-    let (_, after_watch) = text.split_once("inboxd: observe").unwrap();
-    assert!(after_watch.lines().count() <= 15, "{text}");
+    assert!(text.lines().count() <= 25, "{text}");
     assert!(
         text.contains("`inboxd adopt --undo --inbox public.inbox`"),
         "{text}"

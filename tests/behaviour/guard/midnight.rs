@@ -37,6 +37,10 @@ async fn messages_delivered_three_times_across_midnight_are_processed_once() {
     server.clock.set(new_year - TimeDelta::hours(36));
     let database = server.database().await;
     database.execute(TABLE).await;
+    // An empty table would take no rows after its adoption.
+    database
+        .execute("insert into inbox values ('seed', 'seed')")
+        .await;
     inboxd(
         &database,
         &["adopt", "--yes", "--ahead=12", "--retention=30d"],
@@ -45,6 +49,7 @@ async fn messages_delivered_three_times_across_midnight_are_processed_once() {
     .run()
     .await
     .success();
+    database.execute("delete from inbox").await;
     inboxd(&database, &["init", "--ahead=2"])
         .clock(&server.clock)
         .run()

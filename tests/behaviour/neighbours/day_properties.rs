@@ -107,7 +107,7 @@ async fn a_published_inbox_gets_the_full_identity_unless_that_would_refuse_its_u
             "{status}"
         );
         if rest != by_id {
-            scenario.ok(&["adopt", "--undo"]).await;
+            scenario.ok(&["adopt", "--undo", "--accept-moves"]).await;
             assert_eq!(scenario.app.value::<String>(parent).await, "d");
             scenario
                 .wait_for("select from pg_publication_tables where tablename = 'inbox'")

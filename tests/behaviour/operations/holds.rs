@@ -111,7 +111,7 @@ async fn an_adopted_table_stays_while_any_of_its_days_is_held() {
         assert!(text.contains("that whole table is kept"), "{text}");
     }
     let too_old = scenario.inboxd(&["hold", "1999-01-01"]).run().await;
-    too_old.fails(1, "place the hold on 2027-03-02");
+    too_old.fails(1, "place the hold on 2027-02-28");
     scenario.live_days(2).await;
     scenario.skip_days(20);
     for (day, is_kept) in [("2027-02-10", true), ("2027-02-11", false)] {
