@@ -84,6 +84,7 @@ struct Life {
     is_held: bool,
     /// The first run of those that have found it expired by the stored policy, without a break.
     watched_since: Option<Time>,
+    /// The releases of holds at which it had expired.
     releases: Vec<Time>,
 }
 
@@ -97,8 +98,8 @@ struct Oracle {
     resumes: Vec<Time>,
     /// The filter covers the partitions that end by this time.
     filtered_until: Option<Time>,
-    /// The runs outside a pause.
-    runs: Vec<Time>,
+    /// The runs outside a pause, each with the stored retention at its time.
+    runs: Vec<(Time, Duration)>,
     /// Each `inboxd run`, with the time since the run before it.
     gaps: Vec<(Time, Duration)>,
 }
@@ -140,7 +141,8 @@ impl Oracle {
     }
 
     fn note_run(&mut self, now: Time) {
-        self.runs.push(now);
+        let stored_retention = self.policy.retention.unwrap();
+        self.runs.push((now, stored_retention));
         let (retention, has_other_condition) = (self.retention(), self.has_other_condition());
         for (end, life) in &mut self.partitions {
             if *end <= now {
@@ -150,7 +152,7 @@ impl Oracle {
             if has_other_condition || !has_outlived(retention) {
                 life.restarted_at = Some(now);
             }
-            let has_expired = has_outlived(self.policy.retention.unwrap());
+            let has_expired = has_outlived(stored_retention);
             life.watched_since = life.watched_since.or(Some(now)).filter(|_| has_expired);
         }
     }
@@ -173,12 +175,18 @@ impl Oracle {
         self.partitions.keys().filter(is_uncovered).count()
     }
 
-    /// The latest of these events that may still give a partition more time. Once runs have found
-    /// it expired, only the events before the next one's run do.
+    /// The latest of these events that may still give a partition more time. Once a run has seen
+    /// one that came after the partition's expiry, no later one does.
     fn last_excuse(&self, events: &[Time], life: &Life) -> Option<Time> {
         let noted_at = life.watched_since.and_then(|since| {
-            let first = events.iter().find(|at| **at > since)?;
-            self.runs.iter().find(|run| *run >= first)
+            let mut runs = self.runs.iter().filter(|(run, _)| *run > since);
+            let (run, _) = runs.find(|(run, retention)| {
+                let while_expired = life.closed_at.unwrap() + *retention..=*run;
+                events
+                    .iter()
+                    .any(|at| *at > since && while_expired.contains(at))
+            })?;
+            Some(run)
         });
         let counts = |at: &Time| noted_at.is_none_or(|noted_at| at <= noted_at);
         events.iter().copied().rfind(counts)
@@ -384,7 +392,11 @@ impl World {
         let life = self.oracle.partitions.get_mut(&end).unwrap();
         life.is_held = is_held;
         life.restarted_at = released_at;
-        life.releases.extend(released_at);
+        let expired_at = life
+            .closed_at
+            .map(|at| at + self.oracle.policy.retention.unwrap());
+        let is_after_expiry = |at: &Time| expired_at.is_some_and(|expired_at| expired_at <= *at);
+        life.releases.extend(released_at.filter(is_after_expiry));
     }
 
     /// Makes a run. `schedule_interval` is `None` for `inboxd run`.

@@ -268,4 +268,17 @@ mod tests {
         run(&mut facts, at(25, 1), Duration::ZERO);
         assert_eq!(overdue(&facts), Some(at(27, 0)));
     }
+
+    #[test]
+    fn a_change_that_puts_the_expiry_in_the_future_is_not_the_first_after_the_expiry() {
+        let mut facts = Facts::guarded();
+        run(&mut facts, at(22, 1), Duration::ZERO);
+        facts.change_policy(|stored| stored.policy.retention = Some(4 * DAY));
+        change_policy(&mut facts, at(22, 12));
+        run(&mut facts, at(23, 1), Duration::ZERO);
+
+        change_policy(&mut facts, at(25, 0));
+        run(&mut facts, at(25, 1), Duration::ZERO);
+        assert_eq!(overdue(&facts), Some(at(29, 0)));
+    }
 }
