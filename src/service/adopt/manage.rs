@@ -1,6 +1,7 @@
 //! Plans the adoption of a table that already has the shape of an inbox, and stays in place. It is
 //! either a former inbox, or a table that the user has partitioned by UUIDv7 ids.
 
+use chrono::{DateTime, Utc};
 use uuid::Uuid;
 
 use super::{
@@ -14,7 +15,11 @@ use super::{
 };
 use crate::service::{
     error::{Error, Result},
-    inbox::{Bound, Day, Inbox, Key, Parent, Policy, Range, Relation, Settings, StoredPolicy},
+    format,
+    inbox::{
+        Bound, Day, Inbox, Key, Parent, Partition, Policy, Range, Relation, Settings, StoredPolicy,
+    },
+    plan::removal_at,
     postgres::{
         Part, Session, catalog,
         ddl::{comments, keep_while, schemas},
@@ -39,7 +44,7 @@ pub(super) async fn plan(
 
     let source = Source::read(session, table).await?;
     let server = catalog::server_state(session).await?;
-    let mut inbox = describe_partitioned(adoption, table.clone(), key, Day::containing(server.now));
+    let mut inbox = describe_partitioned(adoption, table.clone(), key, server.now);
 
     let mut report = Report::default();
     report.add(refusals::check_owner(table));
@@ -68,17 +73,38 @@ pub(super) async fn plan(
     let mut steps = plan_schema(session, &inbox).await?;
     steps.push(management_step(&inbox));
 
+    let mut consequences = vec![warnings::expiry_note(&inbox)];
+    consequences.extend(first_removal_note(inbox.clone(), server.now));
+    consequences.push("inboxd replaces any existing comments on the table's partitions.".into());
     Ok(AdoptionPlan {
         report,
         key: inbox.key.names(),
         bytes: source.bytes,
-        consequences: vec![
-            warnings::expiry_note(&inbox),
-            "inboxd replaces any existing comments on the table's partitions.".into(),
-        ],
+        consequences,
         steps,
         ..AdoptionPlan::default()
     })
+}
+
+/// Says when the first of the existing partitions will be removed, and how many go at that time.
+fn first_removal_note(mut inbox: Inbox, now: DateTime<Utc>) -> Option<String> {
+    let describe = |day: &Relation| Some(Partition::new(day.name.clone(), day.range()?));
+    inbox.partitions = inbox.parent.attached().filter_map(describe).collect();
+    inbox.guard = inbox.parent.guard_state();
+    inbox.set_retention_starts();
+
+    let rules = inbox.removal_rules();
+    let removals: Vec<_> = inbox
+        .attached()
+        .filter_map(|day| removal_at(day, rules, now))
+        .collect();
+    let first = removals.iter().min()?;
+    let partitions = removals.iter().filter(|at| *at == first).count();
+    Some(format!(
+        "The first removal is due on {}, and takes all rows of {}.",
+        format::time(*first),
+        format::count(partitions, "existing partition")
+    ))
 }
 
 /// Returns the key of a table that already has the shape of an inbox. Fails if `--key` differs
@@ -110,7 +136,7 @@ fn key_of_partitioned(adoption: &Adoption, table: &Parent, found: Key) -> Result
 }
 
 /// Describes the inbox that an already partitioned table becomes. It keeps its partitions.
-fn describe_partitioned(adoption: &Adoption, table: Parent, key: Key, today: Day) -> Inbox {
+fn describe_partitioned(adoption: &Adoption, table: Parent, key: Key, now: DateTime<Utc>) -> Inbox {
     // The default retention could drop existing days that were meant to be kept for longer.
     let policy = if table.partitions.is_empty() {
         Policy::default()
@@ -119,11 +145,13 @@ fn describe_partitioned(adoption: &Adoption, table: Parent, key: Key, today: Day
     };
     let mut stored = StoredPolicy::new(Uuid::new_v4(), adoption.name.clone(), policy);
     stored.other_keys = key.count_other_keys(&table);
+    // Partitions that expired long ago are not overdue until runs have had time to remove them.
+    stored.changed_at = Some(now);
     let is_partitioned_by_id = !table.is_guarded();
     if is_partitioned_by_id {
         // Treat past days without a partition as removed, so that no run creates them again.
         // An empty day would accept the duplicates of its old messages.
-        stored.removed_until = end_of_last_gap(&table).min(Bound::At(today.start()));
+        stored.removed_until = end_of_last_gap(&table).min(Bound::At(Day::containing(now).start()));
     }
 
     let settings = Settings {
