@@ -59,5 +59,8 @@ from widened
 where target is not null and (target = 'inboxd_table' or target like '% ()' or exists (
   select from pg_class
   where lower(relname) = split_part(target, '.', -1) and relpersistence <> 't'
+    and (target !~ '\.' or split_part(target, '.', -2) = (
+      select lower(nspname) from pg_namespace where oid = relnamespace
+    ))
     and not exists (select from pg_attribute where attrelid = oid and attname = 'inbox_day')
 ))

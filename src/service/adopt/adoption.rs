@@ -98,14 +98,22 @@ impl Adoption {
     }
 
     /// Watches the consumers, applies the steps that are left, and confirms that inserts go on.
-    /// `progress` gets a line when each of these begins.
-    pub(crate) async fn apply(&self, session: &mut Session, progress: impl Fn(&str)) -> Result<()> {
+    /// `progress` gets a line when each of these begins, and `on_converted` is called as soon as
+    /// the table is an inbox.
+    pub(crate) async fn apply(
+        &self,
+        session: &mut Session,
+        progress: impl Fn(&str),
+        on_converted: impl FnOnce(),
+    ) -> Result<()> {
         lock_adoptions(session).await?;
         watch::remove_all(session, self.lock_timeout).await?;
 
         let table = catalog::table(session, &self.name).await?;
         let traffic = self.watch_consumers(session, &table, &progress).await?;
         self.apply_steps(session, &table, &progress).await?;
+        on_converted();
+
         // Without an insert before the adoption, there is no reason to expect one after it.
         if let Some(traffic) = traffic
             && traffic.inserts > 0

@@ -60,7 +60,8 @@ pub(super) async fn plan(
         source: &source,
         definitions: Definitions::read(session, table).await?,
         record_original_sql: original.record_sql(&table.name),
-        has_rows: stored_rows::has_rows(session, table).await?,
+        // Only the first step chooses the day, so the later ones need not read the table.
+        has_rows: source.progress.is_some() || stored_rows::has_rows(session, table).await?,
         today: Day::containing(server.now),
         lock_timeout: adoption.lock_timeout,
     };

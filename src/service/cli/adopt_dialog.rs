@@ -48,7 +48,7 @@ pub(super) async fn dry_run(context: &Context, options: &Adopt) -> Result<Output
 /// Adopts the table. A run must follow, which creates its next days.
 ///
 /// An adoption can need several attempts. So it explains its changes only before it asks for
-/// confirmation, or else after it has succeeded.
+/// confirmation, or else once it has converted the table.
 pub(super) async fn ask_and_adopt(context: &Context, options: &Adopt) -> Result<Adoption> {
     let adoption = prepare_adoption(context, options).await?;
     let plan = plan_adoption(&adoption).await?;
@@ -70,11 +70,13 @@ pub(super) async fn ask_and_adopt(context: &Context, options: &Adopt) -> Result<
 
     let mut session = context.database.connect().await?;
     let pid = session.backend.pid;
-    with_step_progress(context, pid, adoption.apply(&mut session, print_progress)).await?;
-
-    if options.yes && !plan.is_done() {
-        print_note(changes_text(&plan));
-    }
+    let explain = || {
+        if options.yes && !plan.is_done() {
+            print_note(changes_text(&plan));
+        }
+    };
+    let work = adoption.apply(&mut session, print_progress, explain);
+    with_step_progress(context, pid, work).await?;
     Ok(adoption)
 }
 

@@ -10,7 +10,7 @@ use super::{
     adopt_dialog,
     arguments::{Acknowledge, Adopt, Arguments, Command, Policy},
     exit_code,
-    print::{Output, print_note, terminal_width},
+    print::{Output, terminal_width},
     texts,
 };
 use crate::service::{
@@ -220,7 +220,7 @@ fn progress_printer(arguments: &Arguments) -> fn(&str) {
     if arguments.json {
         run::log_progress
     } else {
-        |line| print_note(format!("inboxd: {line}"))
+        adopt_dialog::print_progress
     }
 }
 
