@@ -61,12 +61,15 @@ select
     from leaf
   )::bigint as row_bytes,
   pg_size_bytes(current_setting('shared_buffers')) as shared_buffers_bytes,
-  -- Estimate the rows per day from the newer half of a timestamp column's histogram, whose buckets
-  -- hold equal numbers of rows. That half counts as at least an hour, so that a short burst does
-  -- not inflate the estimate.
+  -- Estimate the rows per day from a timestamp column's histogram, whose buckets hold equal numbers
+  -- of rows. Use its newer half, or its last 24 hours if that is more, so that neither a burst nor
+  -- the time of day distorts the estimate. The whole table counts as at least two hours of traffic.
   (
-    select (reltuples * (last - middle) / (last - 1) * 86400 / greatest(
-      extract(epoch from times[last]) - extract(epoch from times[middle]), 3600))::bigint
+    select (reltuples * 86400 / greatest(
+      (extract(epoch from times[last]) - extract(epoch from times[first]))
+        * (last - 1) / (last - first),
+      7200
+    ))::bigint
     from (
       select bounds from attribute
       where atttypid in ('timestamp'::regtype, 'timestamptz'::regtype)
@@ -75,6 +78,6 @@ select
     ) as time_column,
     cast(bounds as timestamptz[]) as times,
     cardinality(times) as last,
-    int4div(last + 1, 2) as middle
+    least((last + 1) / 2, width_bucket(times[last] - interval '24 hours', times) + 1) as first
   ) as rows_per_day
 from source

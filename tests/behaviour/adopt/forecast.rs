@@ -126,3 +126,19 @@ async fn the_forecast_follows_the_policy_and_says_what_it_assumes() {
         assert!(text.contains(expected), "{flag}: {text}");
     }
 }
+
+#[tokio::test]
+async fn a_bulk_load_counts_as_part_of_a_whole_day() {
+    let scenario = Scenario::empty().await;
+    let table = "create table inbox (id serial primary key, at timestamptz);
+        insert into inbox (at) select generate_series(now() - interval '7d', now(), '10 min');
+        insert into inbox (at) select now() + n * interval '1 ms' from generate_series(1, 1500) n;
+        analyze inbox";
+    scenario.app.execute(table).await;
+    let plan = scenario
+        .ok(&["adopt", "--dry-run", "--json", "--key=id"])
+        .await
+        .json();
+    let rows = plan["forecast"]["disk"]["rows_per_day"].as_i64().unwrap();
+    assert!((1_500..2_100).contains(&rows), "{rows}");
+}
