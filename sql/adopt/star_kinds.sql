@@ -56,11 +56,12 @@ union all
 select 'all_columns'
 from widened
 -- An insert without a column list works if its table has inbox_day too, as a temporary copy will.
-where target is not null and (target = 'inboxd_table' or target like '% ()' or exists (
-  select from pg_class
+-- The sender's search_path is unknown, so one such table of that name is enough.
+where target is not null and (target = 'inboxd_table' or target like '% ()' or (
+  select every(attname is null)
+  from pg_class
+  join pg_namespace on pg_namespace.oid = relnamespace
+  left join pg_attribute on attrelid = pg_class.oid and attname = 'inbox_day'
   where lower(relname) = split_part(target, '.', -1) and relpersistence <> 't'
-    and (target !~ '\.' or split_part(target, '.', -2) = (
-      select lower(nspname) from pg_namespace where oid = relnamespace
-    ))
-    and not exists (select from pg_attribute where attrelid = oid and attname = 'inbox_day')
+    and split_part(target, '.', -2) in ('', lower(nspname))
 ))

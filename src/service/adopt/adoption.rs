@@ -11,7 +11,7 @@ use super::{
     plan::AdoptionPlan,
     replace,
     report::Readiness,
-    step::{AdoptionStep, check_maintenance, lock_adoptions},
+    step::{check_maintenance, lock_adoptions},
     stored_rows,
     traffic::Traffic,
     watch::{self, Watch},
@@ -93,26 +93,28 @@ impl Adoption {
                 .add(search.find_in_statistics(session, schema).await?);
         }
         plan.report.add(search.find_in_functions(session).await?);
+        plan.is_watched = self.watch_length(&source).is_some();
         plan.watch = Some(self.explain_watch(&source, &visibility));
         Ok(())
     }
 
     /// Watches the consumers, applies the steps that are left, and confirms that inserts go on.
-    /// `progress` gets a line when each of these begins, and `on_converted` is called as soon as
-    /// the table is an inbox.
+    /// `progress` gets a line when each of these begins, and `on_converted` gets the plan of the
+    /// last step as soon as the table is an inbox.
     pub(crate) async fn apply(
         &self,
         session: &mut Session,
         progress: impl Fn(&str),
-        on_converted: impl FnOnce(),
+        on_converted: impl FnOnce(&AdoptionPlan),
     ) -> Result<()> {
         lock_adoptions(session).await?;
         watch::remove_all(session, self.lock_timeout).await?;
 
         let table = catalog::table(session, &self.name).await?;
         let traffic = self.watch_consumers(session, &table, &progress).await?;
-        self.apply_steps(session, &table, &progress).await?;
-        on_converted();
+        if let Some(plan) = self.apply_steps(session, &table, &progress).await? {
+            on_converted(&plan);
+        }
 
         // Without an insert before the adoption, there is no reason to expect one after it.
         if let Some(traffic) = traffic
@@ -155,27 +157,34 @@ impl Adoption {
     }
 
     /// Installs the control tables, applies the steps until none is left, and adds the adoption to
-    /// the history.
+    /// the history. Returns the plan of the last step, or `None` if none was left.
     async fn apply_steps(
         &self,
         session: &mut Session,
         table: &Parent,
         progress: &impl Fn(&str),
-    ) -> Result<()> {
+    ) -> Result<Option<AdoptionPlan>> {
         advisory_locks::acquire_run_lock(session).await?;
         Store::install(session, &[table]).await?;
         // The steps can take hours, and the other inboxes need their runs meanwhile.
         advisory_locks::release_run_lock(session).await?;
 
         // Each step is planned again, because the table may have changed during the last one.
-        while let Some(step) = self.next_step(session).await? {
+        let mut last_plan = None;
+        loop {
+            let plan = self.plan_again(session).await?;
+            let Some(step) = plan.steps.first() else {
+                break;
+            };
             progress(&step.title);
             step.apply(session, table).await?;
+            last_plan = Some(plan);
         }
 
         let description = format!("adopt {}", self.name);
         let event = self.context.event_sql(Some(&self.name), description);
-        store::write(session, vec![event]).await
+        store::write(session, vec![event]).await?;
+        Ok(last_plan)
     }
 
     /// Waits for an insert into the new inbox. Fails if the watch gave reason to expect one, and
@@ -310,15 +319,15 @@ impl Adoption {
         }
     }
 
-    /// Plans again, and returns the first step that is left. Fails if the table no longer fits.
-    async fn next_step(&self, session: &mut Session) -> Result<Option<AdoptionStep>> {
+    /// Plans the steps that are left. Fails if the table no longer fits.
+    async fn plan_again(&self, session: &mut Session) -> Result<AdoptionPlan> {
         let table = catalog::table(session, &self.name).await?;
-        let AdoptionPlan { report, steps, .. } = self.plan(session, &table).await?;
-        report.require_ready(format!(
+        let plan = self.plan(session, &table).await?;
+        plan.report.require_ready(format!(
             "{} cannot be adopted in its current state.",
             self.name
         ))?;
-        Ok(steps.into_iter().next())
+        Ok(plan)
     }
 
     /// Decides whether the table fits, and plans the steps that are left. It changes nothing.

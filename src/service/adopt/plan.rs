@@ -31,6 +31,8 @@ pub(crate) struct AdoptionPlan {
     pub(crate) consequences: Vec<String>,
     /// The explanation of the watch. `None` if the table is not replaced, and so needs no watch.
     pub(crate) watch: Option<String>,
+    #[serde(skip)]
+    pub(crate) is_watched: bool,
     /// `None` if the table is refused or stays in place, or if its retention is missing.
     pub(crate) forecast: Option<Forecast>,
     /// `None` if the table is refused, or has partitions already.

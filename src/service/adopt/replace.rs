@@ -78,6 +78,7 @@ pub(super) async fn plan(
         consumer_change: warnings::consumer_change(&inbox),
         consequences: warnings::consequences(&inbox),
         watch: None,
+        is_watched: false,
         forecast: Forecast::new(&switch.resulting_inbox(), source.bytes, &usage, server.now),
         worth: worth::assess(&inbox, &source, &usage),
         steps,

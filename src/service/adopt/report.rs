@@ -81,7 +81,7 @@ impl Report {
     }
 
     /// Fails with `summary` and the findings, unless the table is ready.
-    pub(super) fn require_ready(self, summary: impl fmt::Display) -> Result<()> {
+    pub(super) fn require_ready(&self, summary: impl fmt::Display) -> Result<()> {
         if self.is_ready() {
             return Ok(());
         }

@@ -57,9 +57,10 @@ pub(super) async fn ask_and_adopt(context: &Context, options: &Adopt) -> Result<
 
     if options.yes || plan.is_done() {
         // Without a watch, nothing else warns of a conflict target.
-        let warning = match options.watch {
-            Some(Duration::ZERO) => consumer_change_text(&plan),
-            Some(_) | None => String::new(),
+        let warning = if plan.is_watched {
+            String::new()
+        } else {
+            consumer_change_text(&plan)
         };
         print_note(warning + &answer);
     } else {
@@ -70,9 +71,10 @@ pub(super) async fn ask_and_adopt(context: &Context, options: &Adopt) -> Result<
 
     let mut session = context.database.connect().await?;
     let pid = session.backend.pid;
-    let explain = || {
-        if options.yes && !plan.is_done() {
-            print_note(changes_text(&plan));
+    // The first plan is outdated if midnight has passed, or an empty table has received a row.
+    let explain = |last_plan: &AdoptionPlan| {
+        if options.yes {
+            print_note(changes_text(last_plan));
         }
     };
     let work = adoption.apply(&mut session, print_progress, explain);

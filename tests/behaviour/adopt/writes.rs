@@ -22,7 +22,9 @@ const OTHER_OBJECTS: &str = "
     )::uuid;
     create table ids (id uuid primary key);
     create table archive (id uuid, topic text);
-    create table archive_with_day (like archive, inbox_day date)";
+    create table archive_with_day (like archive, inbox_day date);
+    create schema if not exists elsewhere;
+    create table if not exists elsewhere.archive_with_day (like archive)";
 
 /// The foreign key is deferred, so that a write that is rolled back needs no row in `ids`.
 const ORDINARY: &str = "create table inbox (
