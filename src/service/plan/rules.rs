@@ -11,8 +11,9 @@ const RECORD_REMOVALS: &str =
 
 /// Decides what a run does with one inbox, by these rules.
 ///
-/// 1. The bookkeeping in the stored policy is brought up to date, and a lost policy is restored
-///    from its copy. A stored policy that cannot be parsed is left alone.
+/// 1. Intact functions of an older revision are replaced. The bookkeeping in the stored policy is
+///    brought up to date, and a lost policy is restored from its copy. A stored policy that cannot
+///    be parsed is left alone.
 /// 2. A detached partition that has not expired, or is on hold, is attached again. A removal that
 ///    is no longer due is undone. During a pause, only unfinished removals are undone, and the plan
 ///    ends here, except for a filter that `inboxd repair` has asked for, and for rule 11.
@@ -34,7 +35,6 @@ const RECORD_REMOVALS: &str =
 ///    Today is analysed once it has outgrown statistics that say it is almost empty.
 /// 10. While an undo has pinned the inbox to one day, rules 4 and 6 to 9 do not apply.
 /// 11. After an exposure, the doubled messages are counted once no further one can be doubled.
-/// 12. Intact functions of an older revision are replaced, before any other step.
 pub(crate) fn plan(inbox: &Inbox, conditions: Conditions) -> Vec<Step> {
     if conditions.is_paused {
         return plan_during_pause(inbox, conditions);
