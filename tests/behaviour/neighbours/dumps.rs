@@ -8,7 +8,7 @@ use crate::support::{
     Database, Server,
     consumer::{Style, create_work, process},
     inbox::partitions,
-    inboxd,
+    inboxd, programs,
     scenario::{Scenario, attempt},
     succeeded,
 };
@@ -50,9 +50,11 @@ async fn a_dump_goes_on_in_another_database_with_another_owner() {
     copy.execute("create role staging login").await;
     copy.execute(&owner).await;
     let copy = copy.as_role("staging");
-    let restore = "set -o pipefail; pg_dump --no-owner \"$0\" | psql -Xq -v ON_ERROR_STOP=1 \"$1\"";
+    let restore = r#"set -o pipefail; PATH=$2:$PATH
+        pg_dump --no-owner "$0" | psql -Xq -v ON_ERROR_STOP=1 "$1""#;
     let output = Command::new("bash")
         .args(["-c", restore, &original.url, &copy.url])
+        .arg(programs())
         .output()
         .await
         .unwrap();

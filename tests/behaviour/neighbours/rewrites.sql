@@ -8,6 +8,7 @@ alter table inbox add length int generated always as (length(topic)) stored
 
 alter table inbox add number bigint generated always as identity
 -- refused: cannot recursively add identity column
+-- refused only by: 14, 15, 16
 
 create domain positive as int check (value > 0); alter table inbox add tries positive default 1
 
@@ -21,6 +22,8 @@ alter table inbox alter message_id type uuid using message_id::text::uuid
 -- refused: used in a trigger definition
 
 alter table inbox set unlogged; alter table inbox set logged
+-- refused: not supported for partitioned tables
+-- refused only by: 18
 
 alter table {day} set unlogged; alter table {day} set logged
 
@@ -30,3 +33,4 @@ $ psql "$DB" -v ON_ERROR_STOP=1 -c "set allow_in_place_tablespaces = on" \
 $ psql "$DB" -v ON_ERROR_STOP=1 \
     -c "create access method other type table handler heap_tableam_handler" \
     -c "alter table {day} set access method other"
+-- needs version: 15

@@ -17,7 +17,7 @@ alter table inbox add unique (message_id, topic)
 -- refused: must include all partitioning columns
 
 alter table inbox add exclude (message_id with =)
--- refused: exclusion constraints are not supported
+-- refused: on partitioned table
 
 create index on inbox (processed_at)
 

@@ -5,6 +5,7 @@
 //! `{day}` is the first partition or the ordinary table. These lines can follow an operation:
 //!
 //! - `-- refused: TEXT` or `-- verdict: KIND`, if the inbox differs from the ordinary table;
+//! - `-- refused only by: 14, 15` or `-- needs version: 15`, if versions of PostgreSQL differ;
 //! - `-- concurrent`, if it would wait for transactions with older snapshots.
 
 pub(crate) use std::collections::BTreeSet;
@@ -219,12 +220,20 @@ pub(crate) async fn compare(file: &str, count: usize) {
     // The first paragraph describes the file.
     let operations = Vec::from_iter(file.split("\n\n").skip(1));
     assert_eq!(operations.len(), count);
+    // The templates must have no open connection while they are copied.
+    let server = Database::on_port(scenario.server.port, "template1");
+    let version = server.major_version().await.to_string();
     for operation in operations {
         let note = |label| {
             operation
                 .split_once(label)
                 .and_then(|(_, rest)| rest.lines().next())
         };
+        if let Some(since) = note("-- needs version: ")
+            && server.lacks(operation, since.parse().unwrap()).await
+        {
+            continue;
+        }
         let ordinary = Subject::copy(&scenario, "ordinary", "left_side").await;
         let inbox = Subject::copy(&scenario, "postgres", "right_side").await;
         let ((usual, _), (mut outcome, verdict)) =
@@ -235,7 +244,9 @@ pub(crate) async fn compare(file: &str, count: usize) {
             note("-- verdict: ").unwrap_or_default(),
             "{operation}"
         );
-        if let Some(text) = note("-- refused: ") {
+        if let Some(text) = note("-- refused: ")
+            && note("-- refused only by: ").is_none_or(|versions| versions.contains(&version))
+        {
             let error = outcome.error.take().unwrap_or_default();
             assert!(error.contains(text), "{operation}: {error}");
             assert_eq!(usual.error, None, "{operation}");
