@@ -145,7 +145,12 @@ async fn a_generated_table_comes_back_like_its_ordinary_twin_or_the_undo_names_t
     }
 
     eprintln!("{} of {count} tables came back", count - named);
-    assert!(named * 10 <= count, "{named} of {count} did not come back");
+    // Some migrations leave no way back, such as dropping a column that the key's index includes.
+    // Even a small sample can have one of them.
+    assert!(
+        named <= count.div_ceil(10),
+        "{named} of {count} did not come back"
+    );
 }
 
 struct Case<'a> {
