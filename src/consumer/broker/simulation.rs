@@ -289,9 +289,9 @@ impl Simulation {
 }
 
 /// Runs until the scenario's time is over, or until no message is left. The random numbers are the
-/// same in each run, unless the variable `PROPTEST_RNG_SEED` chooses others.
+/// same in each run, unless the variable `SIMULATION_SEED` chooses others.
 async fn simulate(scenario: Scenario) -> Outcome {
-    let seed = std::env::var("PROPTEST_RNG_SEED").map_or(1, |seed| seed.parse().unwrap());
+    let seed = std::env::var("SIMULATION_SEED").map_or(0, |seed| seed.parse().unwrap());
     fastrand::seed(seed);
     let mut simulation = Simulation::new(scenario);
     let end = simulation.start + scenario.duration;
