@@ -36,6 +36,7 @@ cross join lateral (
   offset 0
 ) as copied
 where case
+  when bucket is null then false  -- a key with a null has no hash, and is never a duplicate
   when octet_length(together) >= 7600 then false  -- a row must fit into a page
   when not {is_throttled} or bucket = 0 or bucket % 1024 > 0 then true
   -- Throttle the build to about 25 MB/s, because a burst of WAL delays every other commit. This

@@ -643,3 +643,21 @@ async fn partitions_expire_on_time_while_the_filter_cannot_be_built_for_three_we
     assert_eq!(scenario.events("exposure").await, [Value::Null; 0]);
     assert_eq!(scenario.problems().await, [""; 0]);
 }
+
+#[tokio::test]
+async fn a_stored_key_that_is_null_does_not_stop_a_rebuild() {
+    let scenario = Scenario::empty().await;
+    let table = "create table inbox (message_id uuid unique, topic text)";
+    scenario.app.execute(table).await;
+    scenario.ok(&["adopt", "--yes", "--ahead=1"]).await;
+    scenario
+        .app
+        .execute("insert into inbox default values")
+        .await;
+    assert_eq!(scenario.deliver(1).await, Ok(1));
+    scenario.live_days(1).await;
+
+    scenario.ok(&["repair"]).await;
+    assert_eq!(scenario.problems().await, [""; 0]);
+    assert_eq!(scenario.deliver(1).await, Ok(0));
+}
