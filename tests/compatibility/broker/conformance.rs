@@ -309,7 +309,10 @@ pub(super) async fn good_messages_flow_through_a_backlog_in_which_half_are_bad(
 ) {
     // Twelve bad messages in a row are enough for a pause.
     let is_bad = |id| id % 24 < 12;
-    consume_backlog(broker, BACKLOG, is_bad, |_, consumer| consumer).await;
+    // With so small a prefetch, concurrent batches could commit all its good messages before the
+    // bad ones have failed. See "If the consumer stays paused" in `docs/library.md`.
+    let configure = |_: &_, consumer: Consumer| consumer.with_concurrency(1);
+    consume_backlog(broker, BACKLOG, is_bad, configure).await;
 }
 
 pub(super) async fn keys_stay_in_order_in_a_backlog_in_which_a_fifth_is_bad<B: Broker>(broker: B) {
