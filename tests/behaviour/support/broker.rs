@@ -7,7 +7,7 @@ pub(crate) use inboxd::consumer::{
     Failure, HandlerTransaction, Inbox,
     broker::{
         Consumer, Delivery, Demand, Health, ID_HEADER, IdSource, REASON_HEADER, RawDelivery,
-        Receipt, Source, Status,
+        Receipt, Source, SourceError, Status,
     },
 };
 pub(crate) use sqlx::{PgPool, postgres::PgPoolOptions};
@@ -150,11 +150,27 @@ pub(crate) async fn receive(source: &mut impl Source, patience: Duration) -> Opt
     Some(received.delivery)
 }
 
+/// Takes the next dead letter from its queue. Like a consumer, it reconnects after a transient
+/// error, because NATS 2.9 on a busy machine sometimes leaves a pull request unanswered.
+pub(crate) async fn dead_letter(dead: &mut impl Source) -> RawDelivery {
+    let next = async {
+        loop {
+            match dead.next().await {
+                Err(SourceError::Transient(_)) => dead.connect(Demand::default()).await.unwrap(),
+                result => return result.unwrap().unwrap(),
+            }
+        }
+    };
+    let received = timeout(PATIENCE, next).await.expect("a dead letter");
+    received.receipt.ack().await.unwrap();
+    received.delivery
+}
+
 /// Takes this many dead letters from their queue.
 pub(crate) async fn receive_all(dead: &mut impl Source, count: usize) -> Vec<RawDelivery> {
     let mut letters = Vec::new();
     for _ in 0..count {
-        letters.push(receive(dead, PATIENCE).await.expect("a dead letter"));
+        letters.push(dead_letter(dead).await);
     }
     letters
 }

@@ -72,7 +72,7 @@ pub(super) async fn dead_letters_keep_their_origin_and_a_replay_is_processed_onc
         let mut dead = connected(broker.source_of(DEAD_LETTERS, QUEUE).await).await;
         let mut letters = Vec::new();
         for _ in 0..3 {
-            let mut letter = receive(&mut dead, PATIENCE).await.expect("a dead letter");
+            let mut letter = dead_letter(&mut dead).await;
             letter.topic = QUEUE.into();
             letters.push(letter);
         }
@@ -274,7 +274,7 @@ pub(super) async fn bad_messages_become_dead_letters_and_do_not_stop_the_good_on
             let among_good = [numbered(0..10, 10), poison(1..2), numbered(10..20, 20)].concat();
             for messages in [alone, among_good] {
                 broker.publish(&messages).await;
-                let letter = receive(&mut dead, PATIENCE).await.expect("a dead letter");
+                let letter = dead_letter(&mut dead).await;
                 let reason = letter.header(REASON_HEADER);
                 assert_eq!(reason, Some("the handler failed: attempt 3"));
             }
