@@ -169,6 +169,7 @@ impl<'a> Victim<'a> {
             .await
             .err()
             .ok_or("the consumer has noticed nothing")?;
+        self.database.wait_for_statistics().await;
         let status = self.inboxd(&["status"]).await;
         if status.code != Some(2) {
             return Err(format!("{harm}, but the status is {}", status.stdout));

@@ -92,12 +92,13 @@ async fn consumers_that_wait_for_another_table_are_failing_unless_others_commit(
         scenario
             .wait_for("select from pg_locks where not granted")
             .await;
+        scenario.admin.wait_for_statistics().await;
         assert_eq!(scenario.problems().await, [STALLED]);
 
         let status = tokio::spawn(scenario.inboxd(&["status"]).run());
         let other = "insert into inbox values (gen_random_uuid(), ''); select pg_sleep(0.1)";
         while !status.is_finished() {
-            worker.execute(other).await;
+            attempt(&worker, other).await.unwrap();
         }
         status.await.unwrap().success();
         commit(blocker).await;
@@ -163,6 +164,7 @@ async fn consumers_that_wait_for_another_consumer_are_failing_only_after_30_seco
             .await;
         assert_eq!(scenario.problems().await, [""; 0]);
 
+        scenario.admin.wait_for_statistics().await;
         scenario.server.clock.step(TimeDelta::seconds(30));
         assert_eq!(scenario.problems().await, [STALLED]);
         commit(slow_handler).await;

@@ -99,6 +99,7 @@ async fn the_test_insert_is_repeated_when_messages_stop_and_after_ten_minutes_wi
         // The session ends at once, so that the server counts its message without a delay.
         let fault = format!("{messages}; insert into full_disk select");
         attempt(&scenario.app, &fault).await.unwrap();
+        scenario.admin.wait_for_statistics().await;
         clock.step(TimeDelta::minutes(minutes));
         service.wait_for_verdict("failing").await;
         scenario.app.execute("delete from full_disk").await;
@@ -123,6 +124,7 @@ async fn a_constraint_that_only_older_rows_violate_is_a_warning() {
         if attempt(&scenario.app, &migration).await == Err("42809".into()) {
             continue;
         }
+        scenario.admin.wait_for_statistics().await;
         assert_eq!(scenario.problems().await, ["inbox: inserts fail"]);
 
         let new_message = insert(3).replace("'test'", "'new'");
@@ -150,6 +152,7 @@ async fn a_constraint_that_a_trigger_violates_for_every_new_message_is_failing()
             'begin insert into public.audit values (new.topic); return null; end';
         create trigger note after insert on inbox for each row execute function note()";
     scenario.app.execute(audit).await;
+    scenario.admin.wait_for_statistics().await;
     assert_eq!(scenario.problems().await[0], "inbox: inserts fail");
 }
 
@@ -191,6 +194,7 @@ async fn a_test_insert_that_fails_is_only_a_warning_while_messages_are_committed
     traffic.assert_exact(&scenario.app).await;
     let ended = "select from pg_stat_activity having every(application_name <> 'consumer')";
     scenario.wait_for(ended).await;
+    scenario.admin.wait_for_statistics().await;
     let stopped_at = scenario.server.clock.now();
     service.status_after("/observed_at", stopped_at).await;
     scenario.server.clock.step(TimeDelta::minutes(1));

@@ -200,6 +200,7 @@ async fn a_superuser_sends_no_test_insert_into_the_table_of_another_role() {
         .run()
         .await
         .success();
+    scenario.admin.wait_for_statistics().await;
     assert_eq!(scenario.problems().await, ["inbox: inserts fail"]);
 }
 

@@ -8,6 +8,8 @@ $ vacuumdb --full --dbname "$DB" $(psql "$DB" -Atc "select '-t ' || oid::regclas
     where relname like 'inbox%' and relkind = 'r'")
 
 create index by_time on inbox (processed_at); cluster inbox using by_time
+-- refused: cannot cluster a partitioned table
+-- refused only by: 14
 
 reindex table inbox
 

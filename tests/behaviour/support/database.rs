@@ -149,6 +149,12 @@ impl Database {
     /// Waits until the statistics show the work of inboxd's sessions, which report it as they end.
     pub(crate) async fn wait_for_statistics_of_inboxd(&self) {
         self.wait_for_end_of_inboxd().await;
+        self.wait_for_statistics().await;
+    }
+
+    /// Waits until the statistics show what sessions have reported. Until then, a health check
+    /// could take an earlier commit for a new one.
+    pub(crate) async fn wait_for_statistics(&self) {
         // PostgreSQL 14 answers from a file that may be 500 ms old.
         if self.major_version().await == 14 {
             tokio::time::sleep(std::time::Duration::from_millis(510)).await;
