@@ -157,7 +157,7 @@ async fn measure(
               from {inbox} tablesample system (100.0 / {one_in}) repeatable (0) where {days})",
             one_in = (bytes * segments.len() as u64 / SAMPLE_BYTES + 1).cast_signed(),
             inbox = guard.parent.name,
-            days = days_sql(from, segment.until),
+            days = segment_sql::days_sql(from, segment.until),
         ));
         pending.push(PendingSegment { segment, bytes });
         from = Some(segment.until);
@@ -278,7 +278,7 @@ fn create_and_fill_sql(
         filter,
         inbox = guard.parent.name,
         hash = key_sql::hash(&guard.key, &stored_key, guard.state.seed),
-        is_added = days_sql(from, next.until),
+        is_added = segment_sql::days_sql(from, next.until),
         added = segment_sql::added(next, from),
         last_bucket = next.buckets - 1,
         kept = kept_sql(&guard.names, base, next),
@@ -439,13 +439,5 @@ impl Scanner {
     ) -> Result<T> {
         let as_json = sql!("select to_json(({query}))", query);
         session.fetch_json(&self.role, as_json, self.limit).await
-    }
-}
-
-/// The condition for the rows from the day `from`, or from the beginning, to before `until`.
-pub(super) fn days_sql(from: Option<Day>, until: Day) -> Sql {
-    match from {
-        Some(from) => sql!("inbox_day >= {from} and inbox_day < {until}", from, until),
-        None => sql!("inbox_day < {until}", until),
     }
 }

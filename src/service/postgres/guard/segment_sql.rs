@@ -6,13 +6,20 @@
 //! at position 0 of the new bucket is the column `segment_0`, and consists of `kept_0`, `added_0`
 //! or both.
 
-use super::filter::days_sql;
 use crate::service::{
     inbox::{Day, Identifier, NextFilter},
     postgres::{Sql, ToSql, sql},
 };
 
 const BYTES_PER_END: i64 = 2;
+
+/// The condition for the rows from the day `from`, or from the beginning, to before `until`.
+pub(super) fn days_sql(from: Option<Day>, until: Day) -> Sql {
+    match from {
+        Some(from) => sql!("inbox_day >= {from} and inbox_day < {until}", from, until),
+        None => sql!("inbox_day < {until}", until),
+    }
+}
 
 /// Returns the elements of `ends` for a bucket with this many segments.
 pub(super) fn read_ends(segments: usize) -> Vec<Sql> {
