@@ -26,6 +26,7 @@ async fn send(scenario: &Scenario, numbers: std::ops::Range<u32>, end: &str) {
                select from pg_stat_activity where application_name = 'app_sender')",
         )
         .await;
+    scenario.admin.wait_for_statistics().await;
 }
 
 #[tokio::test]
