@@ -1,6 +1,8 @@
 //! Shows the right form for a command line that a new user is likely to guess. clap's own tips
 //! know only similar spellings, and would answer `inboxd undo` with `inboxd run`.
 
+use std::{error::Error, num::ParseIntError};
+
 use clap::{
     CommandFactory,
     error::{ContextKind, ContextValue, ErrorKind},
@@ -66,8 +68,11 @@ const GUESSES: [(&[&str], &str); 11] = [
     ),
 ];
 
-/// Returns a tip for the word of the command line that clap has not recognised.
+/// Returns a tip for the word of the command line that clap has not accepted.
 pub(super) fn find(error: &clap::Error, words: &[String]) -> Option<String> {
+    if error.source().is_some_and(<dyn Error>::is::<ParseIntError>) {
+        return Some("write a whole number without a unit, such as 7".into());
+    }
     let context = match error.kind() {
         ErrorKind::InvalidSubcommand => ContextKind::InvalidSubcommand,
         ErrorKind::UnknownArgument => ContextKind::InvalidArg,

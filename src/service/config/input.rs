@@ -8,6 +8,8 @@ use anyhow::{Context as _, Result, anyhow};
 use serde::de::DeserializeOwned;
 use serde_json::{Map, Value};
 
+use crate::service::format;
+
 /// The environment variables that are not empty.
 pub(crate) type Variables = BTreeMap<String, String>;
 
@@ -71,7 +73,7 @@ pub(super) fn deserialize<T: DeserializeOwned>(tree: Map<String, Value>) -> Resu
         let key = error.path().to_string();
         Invalid {
             key: redact(&key).into(),
-            problem: describe_problem(error.inner().to_string()),
+            problem: describe_problem(format::parse_error(error.inner())),
         }
     })
 }
@@ -80,9 +82,9 @@ pub(super) fn deserialize<T: DeserializeOwned>(tree: Map<String, Value>) -> Resu
 /// part is cut off.
 fn describe_problem(message: String) -> String {
     match message.rsplit_once(", expected ") {
-        // `ahead` is the only setting of this type.
-        Some((_, "u16")) => "expected a number of days".into(),
-        Some((_, "a sequence")) => "expected a list in square brackets".into(),
+        Some((problem, names)) if problem.starts_with("unknown field") => {
+            format!("there is no such setting at this level; expected {names}")
+        }
         Some((_, expected)) => format!("expected {expected}"),
         None => message,
     }

@@ -53,6 +53,12 @@ fn an_error_has_the_key_and_the_remedy_but_not_the_value() {
             "retention: expected a duration",
         ),
         ("[[inbox]]\nretention = 7", r#"such as "36h" or "7d""#),
+        (
+            "retention = 'secret'",
+            "retention: there is no such setting",
+        ),
+        ("[[inbox]]\nahead = '7d'", "a number of days, such as 7"),
+        ("[[inbox]]\nconsumer_roles = 3", "a list in square brackets"),
         ("http.listen = 8087", r#"such as "127.0.0.1:8087""#),
         ("http.listen = 'secret'", "http.listen: expected an address"),
         (

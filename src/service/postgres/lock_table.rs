@@ -1,7 +1,7 @@
 //! Whether the server's lock table is large enough for the partitions of an inbox with a guard.
 
 use super::catalog::ServerState;
-use crate::service::inbox::Policy;
+use crate::service::{format, inbox::Policy};
 
 /// Inserting a duplicate of an old message locks every partition and its indexes. PostgreSQL's lock
 /// table should have room for one in this many connections to do that at the same time.
@@ -40,10 +40,11 @@ impl LockShortage {
     pub(crate) fn effect(&self) -> String {
         format!(
             "Inserting a duplicate of an old message locks every partition and its indexes, which \
-             takes up to {} locks. A longer retention period means more partitions. If more than \
-             {} such inserts run at the same time, the lock table fills up and statements can \
-             fail with SQLSTATE 53200 (out of shared memory)",
-            self.locks_per_duplicate, self.duplicates
+             takes up to {} locks. A longer retention period means more partitions. The lock \
+             table has room for {} at a time. When it is full, statements can fail with SQLSTATE \
+             53200 (out of shared memory)",
+            self.locks_per_duplicate,
+            format::count(self.duplicates, "such insert")
         )
     }
 

@@ -119,16 +119,6 @@ async fn a_run_can_be_started_and_followed_and_a_pause_keeps_it_from_working() {
     };
     let too_long = json!({ "reason": "upgrade", "until": in_hours(24 * 400).await });
     put(&service, "/v1/pause", too_long, 400).await;
-    let guess = json!({ "for": "1h" });
-    let response = service
-        .request("PUT", "/v1/pause")
-        .json(&guess)
-        .send()
-        .await;
-    let problem = json(response.unwrap()).await;
-    let detail = problem["detail"].as_str().unwrap();
-    assert!(detail.contains(r#"such as {"until": "#), "{detail}");
-    assert!(!detail.contains("deserialize"), "{detail}");
     let pause = json!({ "reason": "upgrade", "until": in_hours(1).await });
     put(&service, "/v1/pause", pause, 200).await;
     let status = get(&service, "/v1/status").await;
@@ -188,6 +178,27 @@ async fn errors_are_problems_with_a_stable_type_and_the_description_is_complete(
         "{:?}",
         document["paths"]
     );
+}
+
+#[tokio::test]
+async fn a_guessed_request_is_answered_with_the_right_form() {
+    let (_database, service) = serve_new_inbox("").await;
+    let policy = "PATCH /v1/inboxes/inbox/policy";
+    for (request, body, form) in [
+        ("PUT /v1/pause", json!({ "for": "1h" }), r#"{"until": "#),
+        (policy, json!({ "retention": 7 }), r#""36h" or "7d""#),
+        (policy, json!({ "ahead": "7d" }), "a number of days"),
+        (policy, json!({ "consumer_roles": "a" }), "square brackets"),
+        ("GET /v1/plan?days=7d", Value::Null, "a whole number"),
+        ("GET /v1/runs/last", Value::Null, "a whole number"),
+    ] {
+        let (method, path) = request.split_once(' ').unwrap();
+        let response = service.request(method, path).json(&body).send().await;
+        let problem = json(response.unwrap()).await;
+        let detail = problem["detail"].as_str().unwrap();
+        assert!(detail.contains(form), "{detail}");
+        assert!(!detail.contains("deserialize"), "{detail}");
+    }
 }
 
 #[tokio::test]
