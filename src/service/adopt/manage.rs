@@ -7,7 +7,7 @@ use uuid::Uuid;
 use super::{
     Adoption,
     facts::Source,
-    plan::{AdoptionPlan, check_ids, plan_schema, require_usable_policy},
+    plan::{AdoptionPlan, check_control_schema, check_ids, plan_schema, require_usable_policy},
     refusals,
     report::Report,
     step::AdoptionStep,
@@ -48,6 +48,7 @@ pub(super) async fn plan(
 
     let mut report = Report::default();
     report.add(refusals::check_owner(table));
+    report.add(check_control_schema(session, table).await?);
     // Only the owner is sure to be allowed to read the ids.
     if report.is_ready() {
         report.add(check_ids(session, &inbox).await?);

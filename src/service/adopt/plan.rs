@@ -12,10 +12,11 @@ use super::{
 };
 use crate::service::{
     error::Result,
-    inbox::{Identifier, Inbox, PartitionBy},
+    inbox::{Identifier, Inbox, Parent, PartitionBy},
     postgres::{
         Session, catalog,
         ddl::{keep_while, schemas},
+        store,
     },
 };
 
@@ -55,6 +56,31 @@ impl AdoptionPlan {
             ..Self::default()
         }
     }
+}
+
+/// Returns a refusal if the table's owner may not write to the control schema, and this session
+/// cannot grant that. The last step stores its records there.
+pub(super) async fn check_control_schema(
+    session: &mut Session,
+    table: &Parent,
+) -> Result<Option<Finding>> {
+    let Some(owner) = store::schema::owner(session).await? else {
+        return Ok(None);
+    };
+    if owner.is_available || table.owner_may_use_control_schema {
+        return Ok(None);
+    }
+    let (schema_owner, table_owner) = (&owner.name, &table.owner.name);
+    Ok(Some(Finding::refusal(
+        format!(
+            "the schema inboxd belongs to the role {schema_owner}, and the role {table_owner} may \
+             not write to it"
+        ),
+        format!(
+            "Adopt the table as a member of both roles, or as a superuser. The adoption then \
+             grants that access to {table_owner}"
+        ),
+    )))
 }
 
 /// Returns a refusal if the table will be partitioned by its ids, and has ids that do not fit.

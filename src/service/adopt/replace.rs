@@ -8,7 +8,7 @@ use super::{
     choose_key::{check_other_keys, choose_key},
     facts::{Definitions, Source},
     forecast::Forecast,
-    plan::{AdoptionPlan, check_ids, plan_schema, require_usable_policy},
+    plan::{AdoptionPlan, check_control_schema, check_ids, plan_schema, require_usable_policy},
     refusals,
     report::{Finding, Readiness, Report},
     standby, stored_rows,
@@ -37,6 +37,7 @@ pub(super) async fn plan(
     let source = Source::read(session, table).await?;
     let mut report = Report::default();
     report.add(check_table(adoption, table, &source));
+    report.add(check_control_schema(session, table).await?);
     let Some(key) = choose_key_unless_refused(adoption, table, &source, &mut report) else {
         return Ok(AdoptionPlan::without_steps(report, &source));
     };

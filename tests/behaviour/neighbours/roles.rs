@@ -319,6 +319,35 @@ async fn a_stranger_does_not_get_the_control_schema_by_marking_a_table() {
 }
 
 #[tokio::test]
+async fn an_owner_without_access_to_the_control_schema_is_refused_before_anything_changes() {
+    let scenario = Scenario::inbox().await;
+    let tables = "create role other login; grant create on database postgres to other;
+         create schema own authorization other; set local role other;
+         create table own.plain (id text primary key);
+         create table own.by_id (id uuid primary key) partition by range (id)";
+    scenario.admin.execute(tables).await;
+    let adopt = async |role: &str, table: &str, flag: &str| {
+        let arguments = ["adopt", "--inbox", table, flag];
+        scenario.inboxd_as(role, &arguments).run().await
+    };
+
+    for table in ["own.plain", "own.by_id"] {
+        for flag in ["--dry-run", "--yes"] {
+            let output = adopt("other", table, flag).await;
+            let cause = "the schema inboxd belongs to the role app";
+            assert_eq!(output.code, Some(1), "{output:?}");
+            assert!(format!("{output:?}").contains(cause), "{output:?}");
+        }
+    }
+    let new_column = attempt(&scenario.admin, "select inbox_day from own.plain").await;
+    assert_eq!(new_column, Err("42703".into()));
+
+    // The remedy is needed only once for each owner.
+    adopt("postgres", "own.plain", "--yes").await.success();
+    adopt("other", "own.by_id", "--yes").await.success();
+}
+
+#[tokio::test]
 async fn the_roles_in_deploy_have_the_rights_that_they_need_and_no_more() {
     let database = database().await;
     let as_role = |role: &str| database.as_role(role);

@@ -104,6 +104,12 @@ fn latest_version() -> i64 {
     MIGRATIONS.iter().last().map_or(0, |last| last.version)
 }
 
+/// The owner of the control schema, or `None` if the schema does not exist.
+pub(crate) async fn owner(session: &mut Session) -> Result<Option<Owner>> {
+    let schema = ControlSchema::read(session).await?;
+    Ok(schema.map(|schema| schema.owner))
+}
+
 /// Creates the schema if it is missing, and runs all migrations as its owner.
 pub(super) async fn migrate(session: &mut Session, owner: &Owner) -> Result<()> {
     let name = Identifier("inboxd".into());
