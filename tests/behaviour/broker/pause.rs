@@ -70,8 +70,13 @@ async fn a_pause_delays_retries_but_not_first_attempts() {
     let consumer = consumer(&database.pool).with_backoff(10 * PATIENCE, 10 * PATIENCE);
 
     let source = MemorySource::new([poison(0..100), numbered(0..20, 1)].concat());
-    let run = consumer.run(source, worked(&database, 20), handler);
-    run.await.unwrap();
+    // The good messages can overtake a bad one that is still waiting for a connection.
+    let all_tried = async {
+        worked(&database, 20).await;
+        let has_tried_all = async || (calls.load(Ordering::SeqCst) >= 120).then_some(());
+        eventually("a first attempt for each message", has_tried_all).await;
+    };
+    consumer.run(source, all_tried, handler).await.unwrap();
     assert_eq!(calls.into_inner(), 120);
 }
 
