@@ -19,7 +19,7 @@ use super::{
     receiver::Receiver,
     settings::Settings,
     source::Source,
-    timeouts::ANSWER_TIMEOUT,
+    timeouts,
     worker::Worker,
 };
 use crate::consumer::{
@@ -251,6 +251,9 @@ impl Consumer {
     ///
     /// When that time has passed, the unfinished transactions are rolled back, and the broker
     /// redelivers their messages. [`Consumer::run`] logs a warning, and still returns `Ok`.
+    ///
+    /// The consumer then disconnects from the broker. It waits for that during the time that is
+    /// left, but for at least 2 and at most 10 seconds.
     pub fn with_shutdown_timeout(mut self, timeout: Duration) -> Self {
         self.settings.shutdown_timeout = timeout;
         self
@@ -309,7 +312,8 @@ impl Consumer {
     /// - The consumer's columns do not match the inbox.
     /// - A consumer with another name is registered for the inbox.
     /// - The consumer uses [`Consumer::ordered_by`] on a queue that may have a delivery limit.
-    /// - The broker's client library cannot parse a message, or has stopped working.
+    /// - Kafka refuses the member, for example because its `group.instance.id` is in use.
+    /// - A message is damaged, or the broker's client library cannot parse it or has failed.
     pub async fn run<S, F, E>(
         mut self,
         mut source: S,
@@ -326,8 +330,10 @@ impl Consumer {
         // dropped if `shutdown_is_overdue` completes first.
         let stopping = CancellationToken::new();
         let shutdown_timeout = self.settings.shutdown_timeout;
+        let mut stopping_since = None;
         let shutdown_is_overdue = async {
             shutdown.await;
+            stopping_since = Some(Instant::now());
             stopping.cancel();
             sleep(shutdown_timeout).await;
             tracing::warn!(
@@ -342,8 +348,10 @@ impl Consumer {
             () = shutdown_is_overdue => Ok(()),
         };
 
-        if timeout(ANSWER_TIMEOUT, source.close()).await.is_err() {
-            tracing::warn!("disconnecting from the broker timed out after {ANSWER_TIMEOUT:?}");
+        let time_used = stopping_since.map_or(Duration::ZERO, |since| since.elapsed());
+        let limit = timeouts::for_disconnect(shutdown_timeout.saturating_sub(time_used));
+        if timeout(limit, source.close()).await.is_err() {
+            tracing::warn!("disconnecting from the broker timed out after {limit:.0?}");
         }
         result
     }
@@ -377,6 +385,7 @@ impl Consumer {
             stopping,
             system: S::SYSTEM,
             pause: Mutex::new(pause),
+            refused_dead_letters: Mutex::default(),
             stuck_logged_at: Mutex::new(Instant::now()),
         };
         tokio::select! {

@@ -204,6 +204,7 @@ impl<'a, R: Receipt> Dispatcher<'a, R> {
         self.queue.drop_revoked();
         lock(&self.worker.pause).retain_messages(|number| self.queue.holds(number));
         self.record_waiting();
+        self.report_refused_dead_letters();
 
         if !was_full {
             self.health.resolve(Problem::PrefetchFull);
@@ -219,6 +220,16 @@ impl<'a, R: Receipt> Dispatcher<'a, R> {
             // The messages that hit the outage are dead letters, or have gone back to the broker.
             // No attempt is left that could report the end of the outage.
             self.health.resolve(Problem::Processing);
+        }
+    }
+
+    /// Reports a dead letter until it is stored, or until the broker has taken its message back.
+    fn report_refused_dead_letters(&self) {
+        let mut refused = lock(&self.worker.refused_dead_letters);
+        refused.retain(|number, _| self.queue.holds(*number));
+        match refused.values().next() {
+            Some(reason) => self.health.report(Problem::DeadLetter, reason),
+            None => self.health.resolve(Problem::DeadLetter),
         }
     }
 

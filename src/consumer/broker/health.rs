@@ -62,12 +62,13 @@ pub enum Status {
     /// One of the following problems has lasted for at least two seconds. The string describes it.
     ///
     /// - The broker or the database has an outage.
+    /// - The broker does not accept a dead letter.
     /// - [Every message fails](super#if-every-message-fails).
     /// - Waiting messages have filled the [prefetch](super::Consumer::with_prefetch), so the
     ///   consumer has no room for a new message.
-    /// - Kafka has a partial outage: the group has no coordinator or cannot be joined, a partition
-    ///   has no reachable leader, or offsets cannot be committed. The consumer still processes the
-    ///   records that it can fetch.
+    /// - Kafka has a partial outage: a broker does not answer, a partition cannot be fetched, the
+    ///   group has no coordinator or cannot be joined, or offsets cannot be committed. These take
+    ///   up to a minute to detect (see `docs/kafka.md`). The consumer processes what it can fetch.
     Paused(String),
     /// [`Consumer::run`](super::Consumer::run) has ended.
     Stopped,
@@ -93,10 +94,12 @@ pub(super) enum Problem {
     Processing,
     /// The regular check of the database has failed.
     Database,
+    /// A message that the consumer holds could not be dead-lettered.
+    DeadLetter,
     /// The consumer is paused: see `pause.rs`.
     EveryMessageFails,
     PrefetchFull,
-    /// Some brokers answer, but not all that the consumer needs: see `kafka/outages.rs`.
+    /// The consumer makes no progress, or cannot use its group: see `kafka/outages.rs`.
     #[cfg(feature = "kafka")]
     PartialOutage,
 }

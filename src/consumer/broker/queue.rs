@@ -57,7 +57,7 @@ pub(super) struct Held<R> {
     due: Instant,
     lane: Lane,
     /// The place of the message in the order of arrival.
-    number: u64,
+    pub(super) number: u64,
 }
 
 impl<R> Held<R> {

@@ -13,6 +13,14 @@ pub(super) const ANSWER_TIMEOUT: Duration = Duration::from_secs(10);
 /// The timeout for connecting to the broker and subscribing.
 pub(super) const CONNECT_TIMEOUT: Duration = Duration::from_secs(30);
 
+/// Even an overdue shutdown waits this long for the broker to take back the messages.
+const SHORTEST_DISCONNECT: Duration = Duration::from_secs(2);
+
+/// The timeout for disconnecting from the broker, given what is left of the shutdown timeout.
+pub(super) fn for_disconnect(time_left: Duration) -> Duration {
+    time_left.clamp(SHORTEST_DISCONNECT, ANSWER_TIMEOUT)
+}
+
 /// Begins a transaction. The time limit is the pool's own for a connection, plus
 /// [`ANSWER_TIMEOUT`] for the BEGIN.
 pub(super) async fn begin(inbox: &Inbox, pool: &PgPool) -> Result<Lease, Error> {

@@ -1,7 +1,7 @@
 //! One attempt to process a batch in a transaction, or to dead-letter a message. A message is
 //! "settled", and may be acknowledged, only once the commit or the dead letter is confirmed.
 
-use std::{sync::Mutex, time::Duration};
+use std::{collections::BTreeMap, sync::Mutex, time::Duration};
 
 use tokio::time::{Instant, sleep, timeout};
 use tokio_util::sync::CancellationToken;
@@ -44,6 +44,9 @@ pub(super) struct Worker<'a> {
     /// The broker's name in spans.
     pub(super) system: &'static str,
     pub(super) pause: Mutex<Pause>,
+    /// Why the dead letter of a message was not stored, by the message's number. The dispatcher
+    /// reports these to the health, and removes those of the messages that it no longer holds.
+    pub(super) refused_dead_letters: Mutex<BTreeMap<u64, String>>,
     /// When a stuck message was last logged, or else when the run began.
     pub(super) stuck_logged_at: Mutex<Instant>,
 }
@@ -420,8 +423,8 @@ impl Worker<'_> {
         }
     }
 
-    /// Publishes a dead letter. The message is settled once the broker has confirmed it. A failure
-    /// is reported to the health, and the message is tried again after a backoff.
+    /// Publishes a dead letter. The message is settled once the broker has confirmed it. After a
+    /// failure, the message is tried again with a backoff, and only the first failure is logged.
     async fn store_dead_letter<R: Receipt>(&self, held: &mut Held<R>, reason: Error) -> Ending {
         if held.is_revoked() {
             return Ending::Again;
@@ -429,20 +432,26 @@ impl Worker<'_> {
 
         let id = held.id.as_ref().map(MessageId::as_str).unwrap_or_default();
         let topic = &held.delivery.topic;
+        let position = held.delivery.position.as_deref();
         let headers = dead_letter::headers(held.id.as_ref(), &held.delivery, &reason);
         let publish = held.receipt.dead_letter(&held.delivery, &headers);
         if let Err(error) = timeouts::await_broker(publish).await {
             let problem = format!(
-                "could not move message {id:?} to the dead-letter queue, and will retry: {error}"
+                "could not move message {id:?} to the dead-letter queue, and will retry while \
+                 later messages with its ordering key wait; check that the queue exists, that the \
+                 consumer may write to it, and that it accepts a message of this size. The last \
+                 error was: {error}"
             );
-            self.health.report(Problem::Processing, problem);
+            let earlier = lock(&self.refused_dead_letters).insert(held.number, problem.clone());
+            if earlier.is_none() {
+                tracing::warn!(topic, position, "{problem}");
+            }
             held.history.retries += 1;
             let wait = Backoff::DEFAULT.pause_after(held.history.retries);
             held.delay(Instant::now(), wait);
             return Ending::Again;
         }
 
-        let position = held.delivery.position.as_deref();
         tracing::error!(id, topic, position, %reason, "moved a message to the dead-letter queue");
         self.settings.inbox.metrics.record_dead_letter(reason.kind);
         Ending::Settled(None)

@@ -2,7 +2,10 @@
 
 use std::sync::Mutex;
 
-use inboxd::consumer::broker::{MemoryReceipt, MemorySource, Received, SourceError, Waiting};
+use inboxd::consumer::{
+    BoxError,
+    broker::{MemoryReceipt, MemorySource, Received, SourceError, Waiting},
+};
 use sqlx::Executor;
 use tokio::time::sleep;
 
@@ -33,6 +36,43 @@ impl Source for Trickle {
 
 pub(super) fn trickle(messages: Vec<RawDelivery>) -> Trickle {
     Trickle(MemorySource::new(messages), Duration::from_millis(20))
+}
+
+/// A broker that refuses every dead letter, and revokes all its deliveries at the token's signal.
+/// It never confirms a disconnect.
+struct Refusing<T>(T, CancellationToken);
+
+impl Source for Refusing<Trickle> {
+    const SYSTEM: &'static str = "refusing";
+
+    type Receipt = Refusing<MemoryReceipt>;
+
+    async fn connect(&mut self, _: Demand) -> Result<(), SourceError> {
+        Ok(())
+    }
+
+    async fn next(&mut self) -> Result<Option<Received<Self::Receipt>>, SourceError> {
+        let next = self.0.next().await?;
+        Ok(next.map(|next| Received::new(next.delivery, Refusing(next.receipt, self.1.clone()))))
+    }
+
+    async fn close(self) {
+        pending().await
+    }
+}
+
+impl Receipt for Refusing<MemoryReceipt> {
+    async fn ack(self) -> Result<(), BoxError> {
+        self.0.ack().await
+    }
+
+    async fn dead_letter(&self, _: &RawDelivery, _: &[(&str, String)]) -> Result<(), BoxError> {
+        Err("too large".into())
+    }
+
+    fn is_revoked(&self) -> bool {
+        self.1.is_cancelled()
+    }
 }
 
 /// A handler that runs the payload of a message as SQL, unless it is "sound".
@@ -157,6 +197,22 @@ async fn a_message_that_times_out_while_others_pass_is_dead_lettered_and_a_lock_
 }
 
 #[tokio::test]
+async fn a_refused_dead_letter_is_reported_among_flowing_messages_until_it_is_revoked() {
+    let database = prepared().await;
+    let messages = [vec![message("large", "malformed")], numbered(0..5_000, 1)].concat();
+    let revoked = CancellationToken::new();
+    let consumer = consumer(&database.pool).with_shutdown_timeout(Duration::from_secs(1));
+    let health = consumer.health();
+    let watch = async {
+        paused(&health, "could not move message \"large\"").await;
+        revoked.cancel();
+        working(&health).await;
+    };
+    let source = Refusing(trickle(messages), revoked.clone());
+    consumer.run(source, watch, work).await.unwrap();
+}
+
+#[tokio::test]
 async fn an_outage_of_all_messages_does_not_use_up_the_patience() {
     let database = prepared().await;
     database.execute("alter table work rename to away").await;
@@ -202,4 +258,17 @@ async fn the_shutdown_has_the_limit_that_is_set() {
         .unwrap()
         .unwrap();
     assert_eq!(source.acknowledged(), 0);
+}
+
+#[tokio::test]
+async fn disconnecting_counts_towards_the_limit_of_the_shutdown() {
+    let pool = PgPoolOptions::new()
+        .connect_lazy("postgres://127.0.0.1:1")
+        .unwrap();
+    let consumer = consumer(&pool).with_shutdown_timeout(Duration::from_secs(5));
+    let source = Refusing(trickle(Vec::new()), CancellationToken::new());
+    tokio::time::pause();
+    let start = tokio::time::Instant::now();
+    consumer.run(source, async {}, work).await.unwrap();
+    assert_eq!(start.elapsed().as_secs(), 5);
 }
