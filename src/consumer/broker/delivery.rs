@@ -52,8 +52,10 @@ pub struct Delivery<Id = MessageId> {
     pub id_property: Option<MessageId>,
     /// The position of the message in the broker's log. Its format depends on the broker:
     ///
-    /// - On Kafka, it is `kafka:TOPIC:PARTITION:OFFSET`. [`Delivery::kafka_partition`] and
-    ///   [`Delivery::kafka_offset`] return the two numbers.
+    /// - On Kafka, it is `kafka:TOPIC@TIME:PARTITION:OFFSET`, where `TIME` is the record's
+    ///   timestamp as Unix time in milliseconds. `@TIME` is missing if the record has no timestamp,
+    ///   or is a dead letter of inboxd 0.8. [`Delivery::kafka_partition`] and
+    ///   [`Delivery::kafka_offset`] return the last two numbers.
     /// - On NATS, it is `nats:STREAM@TIME:SEQUENCE`, where `TIME` is the Unix time in nanoseconds
     ///   at which the server stored the message.
     /// - On RabbitMQ, it is `None`.
@@ -110,7 +112,7 @@ impl<Id> Delivery<Id> {
     /// let mut delivery = inboxd::consumer::broker::Delivery::new("orders", "");
     /// assert_eq!(delivery.kafka_partition(), None);
     ///
-    /// delivery.position = Some("kafka:orders:2:1500".into());
+    /// delivery.position = Some("kafka:orders@1798588800000:2:1500".into());
     /// assert_eq!(delivery.kafka_partition(), Some(2));
     /// assert_eq!(delivery.kafka_offset(), Some(1500));
     /// ```

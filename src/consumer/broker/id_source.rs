@@ -52,9 +52,8 @@ impl IdSource {
     /// stream as its id. RabbitMQ messages have no position.
     ///
     /// Such an id detects a redelivery by the broker, but not a message that the producer has sent
-    /// twice. If a Kafka topic is deleted and created again, its offsets repeat, so new messages
-    /// are skipped as duplicates. A JetStream stream that is created again does not have this
-    /// problem, because its messages get new ids.
+    /// twice. Offsets and sequence numbers repeat if a topic or a stream is created again, so the
+    /// position also contains the message's timestamp.
     #[must_use]
     pub fn position() -> Self {
         Self::custom(|delivery| MessageId::new(delivery.position.as_deref()?).ok())

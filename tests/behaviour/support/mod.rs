@@ -34,7 +34,7 @@ pub(crate) use clock::Clock;
 pub(crate) use database::Database;
 pub(crate) use pgbouncer::Pgbouncer;
 pub(crate) use postgres::{Server, database, programs};
-pub(crate) use process::Process;
+pub(crate) use process::{Process, signal};
 pub(crate) use program::{Output, Program, Service, inboxd, serve_new_inbox};
 pub(crate) use proxy::Proxy;
 

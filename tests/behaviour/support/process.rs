@@ -10,7 +10,7 @@ use std::{
 
 use tempfile::TempDir;
 
-use super::PATIENCE;
+use super::{PATIENCE, succeeded};
 
 /// Runs until its standard input closes. Arguments: the process group to kill and the folder to
 /// remove.
@@ -53,6 +53,26 @@ impl Process {
         }
         Self { server, cleanup }
     }
+
+    pub(crate) fn signal(&self, name: &str) {
+        signal(self.server.id(), name);
+    }
+
+    /// Sends SIGTERM, and waits until the server has ended.
+    pub(crate) fn terminate(mut self) {
+        self.signal("TERM");
+        let start = Instant::now();
+        while self.server.try_wait().unwrap().is_none() {
+            assert!(start.elapsed() < PATIENCE, "a server ignores SIGTERM");
+            std::thread::sleep(std::time::Duration::from_millis(20));
+        }
+    }
+}
+
+/// Sends a signal, such as `TERM`, to a process.
+pub(crate) fn signal(pid: u32, name: &str) {
+    let kill = format!("kill -s {name} {pid}");
+    succeeded(Command::new("sh").args(["-c", &kill]).output().unwrap());
 }
 
 impl Drop for Process {

@@ -274,11 +274,7 @@ impl Service {
 
     /// Sends a signal such as `TERM`.
     pub(crate) fn signal(&self, name: &str) {
-        let pid = self.process.id().expect("the service runs").to_string();
-        let status = std::process::Command::new("sh")
-            .args(["-c", "kill -s \"$0\" \"$1\"", name, &pid])
-            .status();
-        assert!(status.unwrap().success());
+        super::signal(self.process.id().expect("the service runs"), name);
     }
 
     /// Waits until the service has ended.

@@ -19,6 +19,7 @@ struct Route {
     target: u16,
     swallowed: Option<&'static str>,
     replaced: Vec<(Vec<u8>, Vec<u8>)>,
+    requests: u64,
 }
 
 /// Listens on a port of its own until it is dropped.
@@ -39,6 +40,7 @@ impl Proxy {
             target,
             swallowed: None,
             replaced: Vec::new(),
+            requests: 0,
         }));
         let shared = route.clone();
         let listening = tokio::spawn(async move {
@@ -75,6 +77,11 @@ impl Proxy {
         self.route.lock().unwrap().replaced.push((old, new));
     }
 
+    /// How many requests have passed. Those that a client has sent together count as one.
+    pub(crate) fn requests(&self) -> u64 {
+        self.route.lock().unwrap().requests
+    }
+
     /// Closes every connection, and each new one until [`Proxy::restore`].
     pub(crate) fn cut(&self) {
         self.mode.send_replace(Mode::Cut);
@@ -108,6 +115,7 @@ async fn forward(client: TcpStream, route: Arc<Mutex<Route>>, mut mode: watch::R
     let requests = async {
         let mut buffer = vec![0; 65_536];
         while let Ok(length @ 1..) = from_client.read(&mut buffer).await {
+            route.lock().unwrap().requests += 1;
             let is_sent =
                 |text: &mut &str| String::from_utf8_lossy(&buffer[..length]).contains(*text);
             if route.lock().unwrap().swallowed.take_if(is_sent).is_some() {

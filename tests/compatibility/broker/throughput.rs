@@ -3,7 +3,7 @@
 //!
 //! ```sh
 //! cargo test --release --all-features --test compatibility broker -- \
-//!     --ignored --nocapture --test-threads 1
+//!     --ignored --nocapture --test-threads 1 --skip kafka::cluster
 //! ```
 
 use std::{cell::Cell, fmt::Debug, time::Instant};

@@ -110,9 +110,4 @@ impl Reader {
         let buffered = self.0.recv().await?;
         Some(buffered.record)
     }
-
-    /// Whether the writer has been dropped.
-    pub(super) fn is_closed(&self) -> bool {
-        self.0.is_closed()
-    }
 }

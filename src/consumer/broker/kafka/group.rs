@@ -1,29 +1,18 @@
-//! The callbacks of librdkafka's group member: what happens to offsets at a rebalance, and which
-//! errors end the run.
+//! The callbacks of librdkafka's group member: what happens to offsets at a rebalance, and where
+//! its statistics, errors and warnings go.
 
 use std::{mem, sync::Mutex};
 
 use rdkafka::{
-    ClientConfig, ClientContext, Statistics, TopicPartitionList,
+    ClientContext, Statistics, TopicPartitionList,
     client::DefaultClientContext,
     config::RDKafkaLogLevel,
     consumer::{BaseConsumer, Consumer, ConsumerContext, Rebalance},
-    error::{KafkaError, KafkaResult, RDKafkaErrorCode as Code},
+    error::{KafkaError, KafkaResult},
 };
 
-use super::{commit_offsets, outages::Outages, unacknowledged::Partitions};
-use crate::consumer::{
-    broker::{health::Health, source::SourceError},
-    lock,
-};
-
-/// Fragments of OpenSSL's errors that mean that the client or the broker refused a certificate.
-const BAD_CERTIFICATE: [&str; 4] = [
-    "verify failed",
-    "bad certificate",
-    "certificate required",
-    "unknown ca",
-];
+use super::{commit_offsets, outages::Outages, settings::Settings, unacknowledged::Partitions};
+use crate::consumer::{broker::health::Health, lock};
 
 /// The facility of librdkafka's log. Its only warning says that an offset is outside the log, which
 /// librdkafka reports in no other way.
@@ -35,60 +24,29 @@ pub(super) type Client = BaseConsumer<Group>;
 pub(super) struct Group {
     pub(super) partitions: Partitions,
     pub(super) outages: Outages,
-    /// Whether a partition without a committed position is read from its end.
-    starts_at_end: bool,
+    settings: Settings,
     /// The text of librdkafka's latest error, saved here because `poll` returns only an error code.
     latest_error_text: Mutex<String>,
 }
 
 impl Group {
-    pub(super) fn new(config: &ClientConfig, health: Health) -> Self {
-        // librdkafka accepts three names for the end of a partition.
-        let reset = config.get("auto.offset.reset").unwrap_or_default();
+    pub(super) fn new(settings: &Settings, health: Health) -> Self {
         Self {
             partitions: Partitions::default(),
-            outages: Outages::new(health),
-            starts_at_end: matches!(reset.to_lowercase().as_str(), "latest" | "largest" | "end"),
+            outages: Outages::new(settings, health),
+            settings: settings.clone(),
             latest_error_text: Mutex::default(),
         }
     }
 
-    /// Classifies a Kafka error as permanent or transient, or `None` if it only needs logging.
-    /// This takes the saved text of the error, so call it once for each error.
-    pub(super) fn take_error(&self, error: &KafkaError) -> Option<SourceError> {
-        let reason = mem::take(&mut *lock(&self.latest_error_text));
-        let is_permanent = match error.rdkafka_error_code()? {
-            Code::AllBrokersDown | Code::UnknownTopicOrPartition => false,
-            // A broken handshake produces the next two codes too, and only the text tells them
-            // apart. librdkafka begins the errors that no broker has sent with "Local: ".
-            Code::Authentication => !reason.contains("Local: "),
-            Code::SSL => BAD_CERTIFICATE.iter().any(|text| reason.contains(text)),
-            Code::SaslAuthenticationFailed
-            | Code::TopicAuthorizationFailed
-            | Code::GroupAuthorizationFailed
-            | Code::InvalidSessionTimeout
-            | Code::InconsistentGroupProtocol
-            | Code::AutoOffsetReset => true,
-            // Stop on undecodable messages, because librdkafka would skip and so lose them.
-            Code::BadCompression | Code::NotImplemented => true,
-            // librdkafka recovers from the other errors by itself.
-            _ => {
-                tracing::warn!(%error, reason, "the Kafka client reported an error, and continues");
-                return None;
-            }
-        };
-
-        let error = format!("{error}: {reason}").into();
-        if is_permanent {
-            Some(SourceError::Permanent(error))
-        } else {
-            Some(SourceError::Transient(error))
-        }
+    /// Returns the text of the error that `poll` has just returned.
+    pub(super) fn take_error_text(&self) -> String {
+        mem::take(&mut *lock(&self.latest_error_text))
     }
 
     /// Warns that a partition's offset was reset. `details` names the partition and the offset.
     fn warn_about_reset(&self, details: &str) {
-        let consequence = if self.starts_at_end {
+        let consequence = if self.settings.starts_at_end() {
             "The consumer skips to the end of the log, so the records that the log still has are \
              not processed. To process them, reset the group's offset, and set auto.offset.reset \
              to earliest"
@@ -122,7 +80,7 @@ impl Group {
 }
 
 impl ClientContext for Group {
-    /// Saves the text of the error for [`Group::take_error`].
+    /// Saves the text of the error for [`Group::take_error_text`].
     fn error(&self, _: KafkaError, reason: &str) {
         *lock(&self.latest_error_text) = reason.to_owned();
     }
@@ -152,13 +110,15 @@ impl ConsumerContext for Group {
     /// Secures the offsets before librdkafka changes the assignment.
     fn pre_rebalance(&self, client: &Client, rebalance: &Rebalance<'_>) {
         match rebalance {
-            Rebalance::Assign(assigned) if self.starts_at_end => {
-                if let Err(error) = commit_offsets::commit_end_where_missing(client, assigned) {
+            Rebalance::Assign(assigned) if self.settings.starts_at_end() => {
+                let fetch_wait = self.settings.fetch_wait();
+                let result = commit_offsets::commit_end_where_missing(client, assigned, fetch_wait);
+                if let Err(error) = result {
                     tracing::warn!(
                         %error,
                         "could not commit a starting offset for the newly assigned Kafka \
-                         partitions; each offset will be committed when the first record of its \
-                         partition arrives"
+                         partitions; those without an offset start at their end, and their \
+                         offsets will be committed when their first records arrive"
                     );
                 }
             }

@@ -2,7 +2,7 @@
 //! make the group evict the member and reassign its partitions.
 
 use std::{
-    sync::{Arc, Weak},
+    sync::Weak,
     thread,
     time::{Duration, Instant},
 };
@@ -18,7 +18,9 @@ use tokio::sync::{mpsc, oneshot};
 use super::{
     buffer::{self, Record},
     commit_offsets,
+    errors::{self, Consequence},
     group::Client,
+    log_ends::{Inspector, LogEnds},
     unacknowledged::{Partition, Place},
 };
 use crate::consumer::{
@@ -32,7 +34,9 @@ use crate::consumer::{
 const PAUSE_AFTER: Duration = Duration::from_secs(1);
 
 const POLL_TIMEOUT: Duration = Duration::from_millis(100);
-const LEAVE_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// How long the records before a damaged batch may take. The next start continues with the rest.
+const FINISH_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// How often the offsets to commit are passed to librdkafka.
 const STORE_INTERVAL: Duration = Duration::from_millis(100);
@@ -42,8 +46,7 @@ const MAX_UNREAD_ERRORS: usize = 16;
 
 /// The handle of the polling thread. Dropping it commits the last offsets and leaves the group.
 pub(super) struct Member {
-    /// A weak reference, because dropping the Kafka client blocks and must not stall an async task.
-    pub(super) client: Weak<Client>,
+    pub(super) inspector: Weak<Inspector>,
     records: buffer::Reader,
     errors: mpsc::Receiver<SourceError>,
     ended: oneshot::Receiver<()>,
@@ -51,22 +54,27 @@ pub(super) struct Member {
 
 impl Member {
     /// Subscribes to the topics, and starts the polling thread.
-    pub(super) fn join(client: Client, topics: &[String]) -> Result<Self, BoxError> {
-        let topics: Vec<&str> = topics.iter().map(String::as_str).collect();
-        client.subscribe(&topics)?;
+    pub(super) fn join(
+        client: Client,
+        inspector: Inspector,
+        topics: &[String],
+    ) -> Result<Self, BoxError> {
+        let names: Vec<&str> = topics.iter().map(String::as_str).collect();
+        client.subscribe(&names)?;
 
-        let client = Arc::new(client);
+        let log_ends = LogEnds::start(inspector, topics.to_vec())?;
         let (writer, reader) = buffer::channel();
         let (error_sender, errors) = mpsc::channel(MAX_UNREAD_ERRORS);
         let (end_sender, ended) = oneshot::channel();
         let member = Self {
-            client: Arc::downgrade(&client),
+            inspector: log_ends.inspector.clone(),
             records: reader,
             errors,
             ended,
         };
         let poller = Poller {
             client,
+            log_ends,
             records: writer,
             errors: error_sender,
             is_paused: false,
@@ -90,11 +98,6 @@ impl Member {
         }
     }
 
-    /// Whether the polling thread has ended, and all of its errors have been read.
-    pub(super) fn has_ended(&self) -> bool {
-        self.records.is_closed() && self.errors.is_empty()
-    }
-
     /// Discards the transient errors that have been reported, and fails at a permanent one.
     pub(super) fn clear_transient_errors(&mut self) -> Result<(), SourceError> {
         while let Ok(error) = self.errors.try_recv() {
@@ -116,7 +119,8 @@ impl Member {
 
 /// The polling thread.
 struct Poller {
-    client: Arc<Client>,
+    client: Client,
+    log_ends: LogEnds,
     records: buffer::Writer,
     errors: mpsc::Sender<SourceError>,
     is_paused: bool,
@@ -138,27 +142,25 @@ impl Poller {
         // leaving, so that the consumer drops its records before another member receives them.
         self.store_offsets();
         self.client.context().partitions.revoke_all();
-        self.client.context().outages.clear();
         // Close the buffer now, so that the consumer need not wait until the group is left.
         drop(self.records);
-        leave_group(&self.client);
+
+        // Dropping the client commits the last offsets and leaves the group. Unsubscribing first
+        // would make a member with `cooperative-sticky` stay in the group until its session ends.
+        let asking = self.log_ends.stop();
+        drop(self.client);
+        // If the process exits while librdkafka still uses OpenSSL, it can crash.
+        let _ = asking.join();
     }
 
-    /// Receives records until the member is dropped or the client fails.
-    ///
-    /// Only a permanent error is returned. A fatal error of librdkafka is logged and ends the loop
-    /// with `Ok`, so that the source reconnects with a new client.
+    /// Receives records until the member is dropped, or until a permanent error.
     fn poll_until_closed(&mut self) -> Result<(), SourceError> {
         let mut stored_at = Instant::now();
         while !self.records.is_closed() {
             match self.poll() {
                 Ok(Some(message)) => self.track_and_buffer(message),
                 Ok(None) => {}
-                Err(error @ KafkaError::MessageConsumptionFatal(_)) => {
-                    tracing::warn!(%error, "the Kafka client has failed, and will be replaced");
-                    break;
-                }
-                Err(error) => self.report_if_transient(&error)?,
+                Err(error) => self.handle_error(&error)?,
             }
 
             if stored_at.elapsed() >= STORE_INTERVAL {
@@ -187,16 +189,21 @@ impl Poller {
         for position in positions.elements() {
             if let Offset::Offset(next) = position.offset() {
                 let partitions = &self.client.context().partitions;
-                partitions.advance(&Partition::of(&position), next);
+                partitions.advance(Partition::of(&position), next);
             }
         }
     }
 
     fn check_for_outages(&self) {
-        if let Ok(assignment) = self.client.assignment() {
+        let outages = &self.client.context().outages;
+        if let Some(statistics) = outages.take_statistics()
+            && let Ok(assignment) = self.client.assignment()
+        {
             let assigned: Vec<_> = assignment.elements().iter().map(Partition::of).collect();
-            let outages = &self.client.context().outages;
-            outages.check(&assigned, !self.is_paused);
+            let ends = self.log_ends.follow(assigned.clone());
+            let has_room = !self.is_paused && self.records.is_half_empty();
+            outages.check(&statistics, &assigned, ends, has_room);
+            commit_offsets::move_back_where_ahead(&self.client, &statistics, &assigned);
         }
     }
 
@@ -206,21 +213,43 @@ impl Poller {
         Ok(message.map(|message| message.detach()))
     }
 
-    /// Passes a transient error to the consumer, and returns a permanent one. An error from which
-    /// librdkafka recovers by itself is only logged.
-    fn report_if_transient(&self, error: &KafkaError) -> Result<(), SourceError> {
-        match self.client.context().take_error(error) {
-            Some(error @ SourceError::Permanent(_)) => Err(error),
-            Some(error @ SourceError::Transient(_)) => {
-                // If the channel is full, the consumer has enough errors to read.
-                let _ = self.errors.try_send(error);
+    /// Passes a transient error to the consumer, and returns a permanent one.
+    fn handle_error(&mut self, error: &KafkaError) -> Result<(), SourceError> {
+        let reason = self.client.context().take_error_text();
+        match errors::consequence_of(error, &reason) {
+            Consequence::Continue => {
+                tracing::warn!(%error, reason, "the Kafka client reported an error, and continues");
                 Ok(())
             }
-            None => Ok(()),
+            Consequence::Reconnect(text) => {
+                // If the channel is full, the consumer has enough errors to read.
+                let _ = self.errors.try_send(SourceError::from(text));
+                Ok(())
+            }
+            Consequence::Stop(text) => Err(SourceError::permanent(text)),
+            Consequence::StopAtBatch(text) => {
+                self.finish_received_records();
+                Err(SourceError::permanent(text))
+            }
         }
     }
 
-    /// Tracks a record and buffers it. If it begins a segment, the position is committed first.
+    /// Waits until the consumer has acknowledged all records that were polled. The group's offset
+    /// then reaches a damaged batch, and an operator who skips the batch skips nothing else.
+    fn finish_received_records(&mut self) {
+        self.pass_transaction_markers();
+        let partitions = &self.client.context().partitions;
+        let start = Instant::now();
+        while partitions.has_unacknowledged()
+            && !self.records.is_closed()
+            && start.elapsed() < FINISH_TIMEOUT
+        {
+            self.records.flush(Duration::ZERO);
+            thread::sleep(POLL_TIMEOUT);
+        }
+    }
+
+    /// Tracks a record and buffers it. If it begins a segment, the position is committed.
     fn track_and_buffer(&mut self, message: OwnedMessage) {
         let partition = Partition {
             topic: message.topic().to_owned(),
@@ -239,10 +268,7 @@ impl Poller {
         }
         if tracked.place.begins_segment() {
             let position = lock(&tracked.segment).position();
-            let commit = || commit_offsets::commit_and_wait(&self.client, &partition, position);
-            if let Err(error) = self.client.context().outages.await_coordinator(commit) {
-                tracing::warn!(%error, "could not commit the starting offset of a Kafka partition");
-            }
+            commit_offsets::commit(&self.client, &partition, position);
         }
 
         self.records.push(Record {
@@ -265,7 +291,7 @@ impl Poller {
         let is_still_crowded = self.is_paused && !self.records.is_half_empty();
         let must_pause = self.records.has_overflow() || is_still_crowded;
 
-        // Pause again each time, because a rebalance may have added a partition.
+        // Pause again each time, because a further partition may have delivered its first record.
         if must_pause || self.is_paused {
             self.is_paused = must_pause;
             if let Err(error) = self.pause_or_resume() {
@@ -274,27 +300,16 @@ impl Poller {
         }
     }
 
-    /// Applies `is_paused` to all partitions that are assigned now.
+    /// Applies `is_paused` to the partitions that have been read from.
+    ///
+    /// Both calls discard what librdkafka has fetched, including the error for a damaged batch.
+    /// It fetches the right records again only if it was paused after a record had been polled.
     fn pause_or_resume(&self) -> KafkaResult<()> {
-        let partitions = self.client.assignment()?;
-        if self.is_paused {
-            self.client.pause(&partitions)
-        } else {
-            self.client.resume(&partitions)
+        let partitions = self.client.context().partitions.tracked();
+        self.client.pause(&partitions)?;
+        if !self.is_paused {
+            self.client.resume(&partitions)?;
         }
+        Ok(())
     }
-}
-
-/// Commits the last offsets and leaves the group, so other members take over without a timeout.
-fn leave_group(client: &Client) {
-    client.unsubscribe();
-    let start = Instant::now();
-    while has_partitions(client) && start.elapsed() < LEAVE_TIMEOUT {
-        // Polling runs the callbacks of the rebalance. Records that still arrive are not needed.
-        let _ = client.poll(POLL_TIMEOUT);
-    }
-}
-
-fn has_partitions(client: &Client) -> bool {
-    client.assignment().is_ok_and(|list| list.count() > 0)
 }

@@ -3,44 +3,33 @@
 
 mod buffer;
 mod commit_offsets;
+mod errors;
 mod group;
+mod log_ends;
 mod member;
 mod outages;
 mod record;
+mod settings;
+mod stalls;
+mod topics;
 mod unacknowledged;
 
-use std::{
-    fmt,
-    sync::{Arc, Weak},
-    time::Duration,
-};
+use std::{fmt, sync::Arc, thread, time::Duration};
 
 use rdkafka::{
-    ClientConfig,
-    config::RDKafkaLogLevel,
-    consumer::Consumer,
-    error::{KafkaError, RDKafkaErrorCode as Code},
+    error::KafkaError,
     message::Message,
     producer::{FutureProducer, FutureRecord},
 };
-use tokio::task::spawn_blocking;
+use tokio::{runtime::Handle, sync::oneshot};
 
-use self::{
-    buffer::Record,
-    group::{Client, Group},
-    member::Member,
-};
+use self::{buffer::Record, group::Group, log_ends::Silent, member::Member, settings::Settings};
 use super::{
     delivery::RawDelivery,
     health::Health,
     source::{Demand, Receipt, Received, Source, SourceError},
 };
 use crate::consumer::{BoxError, lock};
-
-const METADATA_TIMEOUT: Duration = Duration::from_secs(3);
-
-/// The syslog level of errors, as the setting `log_level` takes it.
-const SYSLOG_ERROR: &str = "3";
 
 /// A source of messages that reads Kafka topics as a member of a consumer group. Records that have
 /// the same key are processed in order.
@@ -53,9 +42,9 @@ const SYSLOG_ERROR: &str = "3";
 /// finished. It then [runs out of order](super#dead-letters).
 ///
 /// # Offsets
-/// The source commits the group's offset in each Kafka partition before it processes the first
-/// record of that partition. A restart therefore skips no records, even with
-/// `auto.offset.reset = latest`, as long as the committed offset is still in the log.
+/// With `auto.offset.reset = latest`, the source commits the end of a partition as soon as the
+/// group is first assigned that partition. A restart therefore skips no records, as long as the
+/// committed offset is still in the log.
 ///
 /// If that offset has left the log, for example because the topic's retention has deleted it, the
 /// source logs a warning, and `auto.offset.reset` decides what happens:
@@ -69,7 +58,7 @@ const SYSLOG_ERROR: &str = "3";
 /// # Examples
 /// For TLS and SCRAM, enable the feature `kafka-tls` of inboxd. For Kerberos or OIDC, add `rdkafka`
 /// 0.39 to your own dependencies, and enable its feature `gssapi` (for Kerberos) or `curl` (for
-/// OIDC).
+/// OIDC). These two are not tested.
 /// ```
 /// # let password = "";
 /// let settings = [
@@ -83,7 +72,7 @@ const SYSLOG_ERROR: &str = "3";
 /// let source = inboxd::consumer::broker::KafkaSource::new(settings, ["orders"], "orders.dead");
 /// ```
 pub struct KafkaSource {
-    config: ClientConfig,
+    settings: Settings,
     topics: Vec<String>,
     dead_letter_topic: Arc<str>,
     clients: Option<Clients>,
@@ -100,13 +89,14 @@ struct Clients {
 
 impl KafkaSource {
     /// Creates a source that reads `topics`, and moves messages that cannot be processed to
-    /// `dead_letter_topic`. All of these topics must already exist.
+    /// `dead_letter_topic`. All of these topics must already exist, and patterns are not supported.
     ///
     /// `settings` are pairs of a librdkafka setting's name and its value. `bootstrap.servers` and
-    /// `group.id` are required. A new consumer group starts at the earliest record, unless you set
-    /// `auto.offset.reset`. Do not take the settings from `ClientConfig::config_map`, because that
-    /// method hides the values of passwords. The source overrides `enable.auto.commit`,
-    /// `enable.auto.offset.store` and `statistics.interval.ms`.
+    /// `group.id` are required. Unlike in librdkafka, `auto.offset.reset` is `earliest` by default,
+    /// and `check.crcs` is `true`. Do not take the settings from `ClientConfig::config_map`,
+    /// because that method hides the values of passwords. The source overrides
+    /// `enable.auto.commit`, `enable.auto.offset.store` and `statistics.interval.ms`. A dead letter
+    /// always waits for all in-sync replicas, whatever `acks` says.
     ///
     /// This function does not connect to Kafka. An invalid setting or a missing topic is reported
     /// as an error by [`Consumer::run`](super::Consumer::run).
@@ -115,22 +105,8 @@ impl KafkaSource {
         topics: impl IntoIterator<Item = impl Into<String>>,
         dead_letter_topic: impl Into<String>,
     ) -> Self {
-        let mut config = ClientConfig::new();
-        config.set("auto.offset.reset", "earliest");
-        config.set("auto.commit.interval.ms", "1000");
-        // By default, librdkafka buffers 100,000 messages and then stops fetching for a second.
-        config.set("queued.min.messages", "10000");
-        config.set("fetch.queue.backoff.ms", "50");
-        for (key, value) in settings {
-            config.set(key, value);
-        }
-
-        // Make librdkafka commit only the offsets that we store, not those it has merely fetched.
-        config.set("enable.auto.commit", "true");
-        config.set("enable.auto.offset.store", "false");
-
         Self {
-            config,
+            settings: Settings::new(settings),
             topics: topics.into_iter().map(Into::into).collect(),
             dead_letter_topic: Arc::from(dead_letter_topic.into()),
             clients: None,
@@ -151,48 +127,44 @@ impl KafkaSource {
         if self.topics.is_empty() {
             return Err("the list of topics that was given to KafkaSource::new is empty".into());
         }
-        for required in ["bootstrap.servers", "group.id"] {
-            if self.config.get(required).is_none_or(str::is_empty) {
-                return Err(format!("the required Kafka setting {required} is missing").into());
-            }
+        for topic in self.topics.iter().chain([&topic]) {
+            topics::check_name(topic)?;
         }
-        Ok(())
+        match self.settings.missing() {
+            Some(name) => Err(format!("the required Kafka setting {name} is missing").into()),
+            None => Ok(()),
+        }
     }
 
     /// Creates the clients, which connect in the background.
     fn create_clients(&self) -> Result<Clients, BoxError> {
         self.check_settings()?;
-        let producer = self.producer_config().create().map_err(describe_refusal)?;
-        let client = self
-            .member_config()
-            .create_with_context(Group::new(&self.config, self.health.clone()))
+        let settings = &self.settings;
+        let producer = settings.for_producer().create().map_err(describe_refusal)?;
+        let client = settings
+            .for_member()
+            .create_with_context(Group::new(settings, self.health.clone()))
             .map_err(describe_refusal)?;
-        let member = Member::join(client, &self.topics)?;
+        let inspector = settings
+            .for_inspector()
+            .create_with_context(Silent)
+            .map_err(describe_refusal)?;
+        let member = Member::join(client, inspector, &self.topics)?;
         Ok(Clients { member, producer })
     }
 
-    /// Returns the consumer's settings, and those with which librdkafka reports its problems.
-    fn member_config(&self) -> ClientConfig {
-        let mut config = self.config.clone();
-        config.set("statistics.interval.ms", outages::STATISTICS_INTERVAL_MS);
-        // `Group::log` needs librdkafka's warnings, even if the application filters them out.
-        if (config.log_level as i32) < RDKafkaLogLevel::Warning as i32 {
-            config.set_log_level(RDKafkaLogLevel::Warning);
+    async fn warn_if_dead_letters_are_compacted(&self) -> Result<(), BoxError> {
+        let config = self.settings.for_inspector();
+        let topic = Arc::clone(&self.dead_letter_topic);
+        let runtime = Handle::current();
+        if on_own_thread(move || topics::is_compacted(&config, &topic, &runtime)).await? {
+            tracing::warn!(
+                topic = &*self.dead_letter_topic,
+                "the dead-letter topic is compacted, so Kafka keeps only the last dead letter of \
+                 each key, and refuses those without a key; set its cleanup.policy to delete"
+            );
         }
-        config
-    }
-
-    /// Returns the consumer's settings, adapted for the producer of dead letters.
-    fn producer_config(&self) -> ClientConfig {
-        let mut config = self.config.clone();
-        // Log only errors: the dead-letter producer would warn about every consumer-only setting.
-        config.set("log_level", SYSLOG_ERROR);
-        config.set_log_level(RDKafkaLogLevel::Error);
-        // Time out before `ANSWER_TIMEOUT`, after which the consumer retries the dead letter.
-        config.set("message.timeout.ms", "9000");
-        // Leave the limit on the size of a message to the broker.
-        config.set("message.max.bytes", "100000000");
-        config
+        Ok(())
     }
 }
 
@@ -212,25 +184,30 @@ impl Source for KafkaSource {
     type Receipt = KafkaReceipt;
 
     async fn connect(&mut self, _: Demand) -> Result<(), SourceError> {
-        // Keep a live group member: it reconnects by itself, and may keep its partitions.
+        // An existing member reconnects by itself, and may keep its partitions.
         let clients = match self.clients.take() {
-            Some(clients) if !clients.member.has_ended() => clients,
-            Some(_) | None => self.create_clients().map_err(SourceError::Permanent)?,
+            Some(clients) => clients,
+            None => self.create_clients().map_err(SourceError::Permanent)?,
         };
         let clients = self.clients.insert(clients);
 
-        let client = clients.member.client.clone();
+        let inspector = clients.member.inspector.clone();
         let mut topics = self.topics.clone();
         topics.push(self.dead_letter_topic.to_string());
-        let lookup = spawn_blocking(move || check_topics_exist(&client, &topics)).await?;
+        let lookup = on_own_thread(move || {
+            let inspector = inspector.upgrade().ok_or("the Kafka client has failed")?;
+            topics::check_existence(&inspector, &topics)
+        });
+        let lookup = lookup.await?;
         // The lookup shows whether the brokers are reachable now, so earlier transient errors are
         // out of date. A permanent one, such as a wrong password, explains a failed lookup.
         clients.member.clear_transient_errors()?;
 
         match lookup {
+            Ok(()) if self.has_found_topics => Ok(()),
             Ok(()) => {
                 self.has_found_topics = true;
-                Ok(())
+                Ok(self.warn_if_dead_letters_are_compacted().await?)
             }
             // A restarting broker can report a topic as unknown although it exists.
             Err(SourceError::Permanent(error)) if self.has_found_topics => {
@@ -331,26 +308,16 @@ fn describe_refusal(error: KafkaError) -> String {
     reason
 }
 
-/// Queries a broker for each topic, and blocks until it answers. The error is permanent if a topic
-/// is missing or not accessible, and transient if the request fails. Other errors that the broker
-/// reports for a topic are ignored.
-fn check_topics_exist(client: &Weak<Client>, topics: &[String]) -> Result<(), SourceError> {
-    let client = client.upgrade().ok_or("the Kafka client has failed")?;
-    for topic in topics {
-        let metadata = client.fetch_metadata(Some(topic), METADATA_TIMEOUT)?;
-        let Some(error) = metadata.topics().iter().find_map(|topic| topic.error()) else {
-            continue;
-        };
-
-        let code = Code::from(error);
-        if matches!(
-            code,
-            Code::UnknownTopicOrPartition | Code::InvalidTopic | Code::TopicAuthorizationFailed
-        ) {
-            let reason =
-                format!("the Kafka topic {topic:?} does not exist or is not accessible: {code}");
-            return Err(SourceError::permanent(reason));
-        }
-    }
-    Ok(())
+/// Runs a request that blocks. Unlike with `spawn_blocking`, the runtime does not wait for it when
+/// the process ends.
+async fn on_own_thread<T: Send + 'static>(
+    request: impl FnOnce() -> T + Send + 'static,
+) -> Result<T, BoxError> {
+    let (reply, answer) = oneshot::channel();
+    thread::Builder::new()
+        .name("inboxd-lookup".to_owned())
+        .spawn(move || {
+            let _ = reply.send(request());
+        })?;
+    Ok(answer.await?)
 }

@@ -1,28 +1,34 @@
 //! Reports partial outages of Kafka to the consumer's health. librdkafka waits for them to end
-//! without returning an error, so they show only in its statistics and in the results of commits.
+//! without returning an error, so they show only in the progress, its statistics and its commits.
 
 use std::{
     sync::Mutex,
     time::{Duration, Instant},
 };
 
-use rdkafka::{Statistics, error::RDKafkaErrorCode as Code, statistics};
+use rdkafka::{Statistics, error::RDKafkaErrorCode as Code};
 
-use super::unacknowledged::Partition;
+use super::{
+    log_ends::Answer,
+    settings::Settings,
+    stalls::{PATIENCE, SAMPLE_INTERVAL, Sample, Stalls},
+    unacknowledged::Partition,
+};
 use crate::consumer::{
     broker::health::{Health, Problem},
     lock,
 };
 
-/// This is shorter than the health's grace period, so one bad sample does not change the status.
-pub(super) const STATISTICS_INTERVAL_MS: &str = "1000";
-
 /// A rebalance can wait for the session of a dead member, which by default lasts 45 seconds.
 const LONGEST_JOIN: Duration = Duration::from_secs(60);
 
+/// By default, librdkafka repeats a refused request at least once a second.
+const RECENT: Duration = Duration::from_secs(10);
+
 const NO_COORDINATOR: &str = "the coordinator of the Kafka consumer group is unavailable, so the \
     consumer can neither join the group nor commit offsets; check that all brokers are running \
-    and reachable, and that every partition of the topic __consumer_offsets has a leader";
+    and reachable, and that every partition of the topic __consumer_offsets has a leader. If \
+    this lasts although the cluster is healthy, restart the consumer";
 
 /// Watches one group member. Only its polling thread uses this.
 pub(super) struct Outages {
@@ -30,23 +36,33 @@ pub(super) struct Outages {
     state: Mutex<State>,
 }
 
-#[derive(Default)]
 struct State {
+    has_consumer_protocol: bool,
+    commit_interval: Duration,
     /// The latest statistics, until they are checked.
     statistics: Option<Statistics>,
     /// The error of the latest background commit, if it has failed.
     commit_error: Option<Code>,
+    /// For how long an offset has needed a commit without any commit having succeeded.
+    uncommitted_for: Duration,
     /// Since when the member has been joining its group without having any partition.
     joining_since: Option<Instant>,
-    /// The result of the latest check.
-    problem: Option<String>,
+    retries: Retries,
+    stalls: Stalls,
+}
+
+/// The requests that librdkafka has repeated.
+#[derive(Default)]
+struct Retries {
+    count: u64,
+    latest_at: Option<Instant>,
 }
 
 impl Outages {
-    pub(super) fn new(health: Health) -> Self {
+    pub(super) fn new(settings: &Settings, health: Health) -> Self {
         Self {
             health,
-            state: Mutex::default(),
+            state: Mutex::new(State::new(settings)),
         }
     }
 
@@ -57,7 +73,9 @@ impl Outages {
     /// Records the result of a background commit. An error is logged unless it is a repetition.
     pub(super) fn record_commit(&self, error: Option<Code>) {
         // This code means that there was nothing to commit.
-        let error = error.filter(|code| *code != Code::NoOffset);
+        if error == Some(Code::NoOffset) {
+            return;
+        }
         let mut state = lock(&self.state);
         if let Some(code) = error
             && state.commit_error != error
@@ -69,33 +87,37 @@ impl Outages {
             );
         }
         state.commit_error = error;
-    }
-
-    /// Updates the health, if there are new statistics.
-    pub(super) fn check(&self, assigned: &[Partition], is_fetching: bool) {
-        let mut state = lock(&self.state);
-        if let Some(statistics) = state.statistics.take() {
-            state.problem = state.diagnose(&statistics, assigned, is_fetching, Instant::now());
-            self.report(state.problem.as_deref());
+        if error.is_none() {
+            state.uncommitted_for = Duration::ZERO;
         }
     }
 
-    /// Runs a request that blocks until the coordinator answers. No statistics are read in that
-    /// time, so the outage is reported in advance. The health ignores it if the answer is quick.
-    pub(super) fn await_coordinator<T>(&self, request: impl FnOnce() -> T) -> T {
-        self.report(Some(NO_COORDINATOR));
-        let answer = request();
-        self.report(lock(&self.state).problem.as_deref());
-        answer
+    /// Returns the statistics that have arrived since the last call.
+    pub(super) fn take_statistics(&self) -> Option<Statistics> {
+        lock(&self.state).statistics.take()
     }
 
-    /// Withdraws the report of a member that is leaving its group.
-    pub(super) fn clear(&self) {
-        self.report(None);
-    }
+    /// Updates the health. Call this once for each of the statistics.
+    pub(super) fn check(
+        &self,
+        statistics: &Statistics,
+        assigned: &[Partition],
+        ends: Answer,
+        has_room: bool,
+    ) {
+        let position_of = |partition: &Partition| {
+            let facts = partition.facts(statistics)?;
+            Some((partition.clone(), facts.next_offset))
+        };
+        let mut state = lock(&self.state);
+        let stall = state.stalls.observe(Sample {
+            positions: assigned.iter().filter_map(position_of).collect(),
+            ends,
+            has_room,
+        });
+        let group_problem = state.diagnose_group(statistics, assigned, Instant::now());
 
-    fn report(&self, problem: Option<&str>) {
-        match problem {
+        match group_problem.or(stall) {
             Some(reason) => self.health.report(Problem::PartialOutage, reason),
             None => self.health.resolve(Problem::PartialOutage),
         }
@@ -103,23 +125,46 @@ impl Outages {
 }
 
 impl State {
-    /// Describes the first of these problems that exists:
+    fn new(settings: &Settings) -> Self {
+        Self {
+            has_consumer_protocol: settings.has_consumer_protocol(),
+            commit_interval: settings.commit_interval(),
+            statistics: None,
+            commit_error: None,
+            uncommitted_for: Duration::ZERO,
+            joining_since: None,
+            retries: Retries::default(),
+            stalls: Stalls::new(settings.fetch_wait()),
+        }
+    }
+
+    /// Describes the first of these problems, which the progress cannot show:
     ///
     /// 1. The group has no reachable coordinator.
     /// 2. The member has been unable to join its group for longer than a rebalance takes.
-    /// 3. An assigned partition has no reachable leader. This is checked only while the member is
-    ///    fetching, because librdkafka does not keep unused connections open.
-    /// 4. The latest commit has failed, except for a rebalance, and an offset still needs one.
-    fn diagnose(
+    /// 3. An offset has long needed a commit. Waiting for an error instead would take too long,
+    ///    because librdkafka can repeat a commit until the session ends.
+    fn diagnose_group(
         &mut self,
         statistics: &Statistics,
         assigned: &[Partition],
-        is_fetching: bool,
         now: Instant,
     ) -> Option<String> {
         let group = statistics.cgrp.as_ref()?;
-        let is_joining = group.join_state != "steady" && assigned.is_empty();
+        // Under the consumer protocol, the state is "init" until a member gets its first partition.
+        // A member that the coordinator refuses differs from a spare one only by its retries.
+        let is_retrying = self.retries.are_recent(statistics, now);
+        let is_spare = self.has_consumer_protocol && group.join_state == "init" && !is_retrying;
+        let has_joined = group.join_state == "steady" || is_spare;
+        let is_joining = !has_joined && assigned.is_empty();
         self.joining_since = is_joining.then(|| self.joining_since.unwrap_or(now));
+
+        // Nothing is committed during a rebalance, so that time neither counts nor ends a report.
+        if has_joined && needs_commit(statistics, assigned) {
+            self.uncommitted_for += SAMPLE_INTERVAL;
+        } else if has_joined {
+            self.uncommitted_for = Duration::ZERO;
+        }
 
         if group.state != "up" {
             return Some(NO_COORDINATOR.to_owned());
@@ -127,91 +172,69 @@ impl State {
         if self.joining_since.is_some_and(|at| now - at > LONGEST_JOIN) {
             return Some(format!(
                 "the consumer has been unable to join its Kafka consumer group for more than \
-                 {LONGEST_JOIN:?}; check the log of the group's coordinator, and whether another \
-                 member is delaying the rebalance"
+                 {LONGEST_JOIN:?}; check the log of the group's coordinator, which says whether it \
+                 refuses a change of group.protocol, or waits for another member"
             ));
         }
-
-        let facts_of = |partition: &Partition| {
-            let topic = statistics.topics.get(&partition.topic)?;
-            topic.partitions.get(&partition.number)
-        };
-        let is_leaderless = |partition: &&Partition| {
-            facts_of(partition).is_some_and(|facts| !is_reachable(facts, statistics))
-        };
-        if is_fetching
-            && let Some(Partition { topic, number }) = assigned.iter().find(is_leaderless)
-        {
-            return Some(format!(
-                "partition {number} of the Kafka topic {topic:?} has no reachable leader, so its \
-                 records cannot be fetched; check that the brokers with its replicas are running \
-                 and reachable"
-            ));
-        }
-
-        let error = self.commit_error.filter(|code| !is_rebalance(*code))?;
-        let mut facts = assigned.iter().filter_map(facts_of);
-        let needs_commit = facts.any(|facts| facts.stored_offset > facts.committed_offset);
-        needs_commit.then(|| {
+        (self.uncommitted_for >= PATIENCE + self.commit_interval).then(|| {
+            let error = self
+                .commit_error
+                .map(|code| format!(". The last error was: {code}"));
             format!(
                 "the consumer cannot commit its Kafka offsets, so the lag of its group grows; \
-                 check the log of the group's coordinator. The last error was: {error}"
+                 check the log of the group's coordinator, and that the topic __consumer_offsets \
+                 has enough in-sync replicas{}",
+                error.unwrap_or_default()
             )
         })
     }
 }
 
-/// Whether librdkafka is connected to the broker from which it fetches this partition.
-fn is_reachable(partition: &statistics::Partition, statistics: &Statistics) -> bool {
-    // A partition without a leader has the broker -1, which is also the id of internal brokers.
-    let mut brokers = statistics.brokers.values();
-    partition.broker >= 0
-        && brokers.any(|broker| broker.nodeid == partition.broker && broker.state == "UP")
+impl Retries {
+    fn are_recent(&mut self, statistics: &Statistics, now: Instant) -> bool {
+        let brokers = statistics.brokers.values();
+        let count = brokers.map(|broker| broker.txretries).sum();
+        if count > self.count {
+            self.latest_at = Some(now);
+        }
+        self.count = count;
+        self.latest_at.is_some_and(|at| now - at < RECENT)
+    }
 }
 
-/// Whether a commit fails with this code in an ordinary rebalance.
-fn is_rebalance(code: Code) -> bool {
-    matches!(
-        code,
-        Code::RebalanceInProgress
-            | Code::IllegalGeneration
-            | Code::UnknownMemberId
-            | Code::AssignmentLost
-    )
+fn needs_commit(statistics: &Statistics, assigned: &[Partition]) -> bool {
+    assigned
+        .iter()
+        .filter_map(|partition| partition.facts(statistics))
+        .any(|facts| facts.stored_offset >= 0 && facts.stored_offset != facts.committed_offset)
 }
 
 #[cfg(test)]
 mod tests {
-    use rdkafka::statistics::{Broker, ConsumerGroup, Topic};
+    use rdkafka::statistics::{self, Broker, ConsumerGroup, Topic};
 
     use super::*;
 
-    /// A member that fetches one partition from broker 1, and has an offset to commit.
+    /// A member that has an offset to commit in its one partition.
     struct Member {
         state: State,
         group: ConsumerGroup,
         broker: Broker,
         partition: statistics::Partition,
         assigned: Vec<Partition>,
-        is_fetching: bool,
     }
 
     impl Member {
-        fn healthy() -> Self {
+        fn healthy(protocol: &str) -> Self {
             Self {
-                state: State::default(),
+                state: State::new(&Settings::new([("group.protocol", protocol)])),
                 group: ConsumerGroup {
                     state: "up".to_owned(),
                     join_state: "steady".to_owned(),
                     ..ConsumerGroup::default()
                 },
-                broker: Broker {
-                    nodeid: 1,
-                    state: "UP".to_owned(),
-                    ..Broker::default()
-                },
+                broker: Broker::default(),
                 partition: statistics::Partition {
-                    broker: 1,
                     stored_offset: 5,
                     ..statistics::Partition::default()
                 },
@@ -219,7 +242,6 @@ mod tests {
                     topic: "orders".to_owned(),
                     number: 0,
                 }],
-                is_fetching: true,
             }
         }
 
@@ -234,40 +256,49 @@ mod tests {
                 topics: [("orders".to_owned(), topic)].into(),
                 ..Statistics::default()
             };
-            self.state
-                .diagnose(&statistics, &self.assigned, self.is_fetching, now)
+            self.state.diagnose_group(&statistics, &self.assigned, now)
         }
     }
 
     #[test]
-    fn a_leader_that_is_down_is_reported_only_while_its_partition_is_assigned_and_fetched() {
-        let (mut member, now) = (Member::healthy(), Instant::now());
-        assert_eq!(member.diagnose(now), None);
-        member.broker.state = "DOWN".to_owned();
-        assert!(member.diagnose(now).unwrap().contains("reachable leader"));
-
-        member.is_fetching = false;
-        assert_eq!(member.diagnose(now), None);
-        member.is_fetching = true;
-        member.assigned.clear();
-        assert_eq!(member.diagnose(now), None);
+    fn under_the_consumer_protocol_only_repeated_requests_show_that_a_member_is_not_spare() {
+        for (protocol, retry_interval, is_reported) in [
+            ("classic", 1_000, true),
+            ("consumer", 1_000, false),
+            ("consumer", 3, true),
+        ] {
+            let (mut member, start) = (Member::healthy(protocol), Instant::now());
+            member.assigned.clear();
+            member.group.join_state = "init".to_owned();
+            let mut problem = None;
+            for second in 0..120 {
+                member.broker.txretries = 1 + second / retry_interval;
+                problem = member.diagnose(start + Duration::from_secs(second));
+            }
+            assert_eq!(problem.is_some(), is_reported, "{protocol}");
+        }
     }
 
     #[test]
-    fn a_failed_commit_is_not_reported_in_a_rebalance_or_once_nothing_is_left_to_commit() {
-        let (mut member, now) = (Member::healthy(), Instant::now());
-        member.state.commit_error = Some(Code::RebalanceInProgress);
-        assert_eq!(member.diagnose(now), None);
-        member.state.commit_error = Some(Code::RequestTimedOut);
-        assert!(member.diagnose(now).unwrap().contains("cannot commit"));
-
-        member.partition.committed_offset = 5;
-        assert_eq!(member.diagnose(now), None);
+    fn a_missing_commit_is_reported_and_a_rebalance_neither_causes_nor_ends_the_report() {
+        let (mut member, now) = (Member::healthy("classic"), Instant::now());
+        for (join_state, committed_offset, samples, is_reported) in [
+            ("steady", 0, 10, false),
+            ("wait-join", 0, 100, false),
+            ("steady", 0, 1, true),
+            ("wait-join", 5, 100, true),
+            ("steady", 5, 1, false),
+        ] {
+            member.group.join_state = join_state.to_owned();
+            member.partition.committed_offset = committed_offset;
+            let problems: Vec<_> = (0..samples).map(|_| member.diagnose(now)).collect();
+            assert_eq!(problems[samples - 1].is_some(), is_reported, "{problems:?}");
+        }
     }
 
     #[test]
     fn a_rebalance_is_reported_only_if_it_does_not_end() {
-        let (mut member, start) = (Member::healthy(), Instant::now());
+        let (mut member, start) = (Member::healthy("classic"), Instant::now());
         let later = start + 2 * LONGEST_JOIN;
         member.assigned.clear();
         member.group.join_state = "wait-join".to_owned();

@@ -13,14 +13,21 @@ pub(super) fn to_delivery(message: &OwnedMessage) -> RawDelivery {
         delivery = delivery.with_header(header.key, header.value.unwrap_or_default());
     }
 
-    let partition = message.partition();
-    let offset = message.offset();
     let millis = message.timestamp().to_millis();
     delivery.is_tombstone = message.payload().is_none();
     delivery.key = message.key().map(<[u8]>::to_vec);
     delivery.timestamp = millis.and_then(DateTime::from_timestamp_millis);
-    delivery.position = Some(format!("kafka:{topic}:{partition}:{offset}"));
+    delivery.position = Some(position_of(message));
     delivery
+}
+
+/// Offsets repeat in a topic that was truncated or created again, but the timestamps then differ.
+fn position_of(message: &OwnedMessage) -> String {
+    let (topic, partition, offset) = (message.topic(), message.partition(), message.offset());
+    match message.timestamp().to_millis() {
+        Some(millis) => format!("kafka:{topic}@{millis}:{partition}:{offset}"),
+        None => format!("kafka:{topic}:{partition}:{offset}"),
+    }
 }
 
 /// Returns the record's own headers and `extra_headers`, which replace those of the same name.
@@ -56,4 +63,27 @@ fn readable_headers(message: &OwnedMessage) -> Vec<Header<'_, &[u8]>> {
         }
     }
     readable
+}
+
+#[cfg(test)]
+mod tests {
+    use rdkafka::Timestamp;
+
+    use super::*;
+
+    #[test]
+    fn a_position_contains_the_timestamp_if_the_record_has_one() {
+        for (timestamp, position) in [
+            (Timestamp::CreateTime(990), "kafka:orders@990:2:15"),
+            (Timestamp::LogAppendTime(990), "kafka:orders@990:2:15"),
+            (Timestamp::CreateTime(-1), "kafka:orders:2:15"),
+            (Timestamp::NotAvailable, "kafka:orders:2:15"),
+        ] {
+            let record = OwnedMessage::new(None, None, "orders".into(), timestamp, 2, 15, None);
+            let delivery = to_delivery(&record);
+            assert_eq!(delivery.position.as_deref(), Some(position));
+            assert_eq!(delivery.kafka_partition(), Some(2));
+            assert_eq!(delivery.kafka_offset(), Some(15));
+        }
+    }
 }

@@ -3,14 +3,17 @@
 
 use std::{
     collections::{BTreeSet, HashMap},
+    fmt,
     sync::{Arc, Mutex},
 };
 
-use rdkafka::topic_partition_list::TopicPartitionListElem;
+use rdkafka::{
+    Statistics, TopicPartitionList, statistics, topic_partition_list::TopicPartitionListElem,
+};
 
 use crate::consumer::lock;
 
-#[derive(Debug, Clone, PartialEq, Eq, Hash)]
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(super) struct Partition {
     pub(super) topic: String,
     pub(super) number: i32,
@@ -22,6 +25,22 @@ impl Partition {
             topic: element.topic().to_owned(),
             number: element.partition(),
         }
+    }
+
+    /// What librdkafka's statistics say about this partition.
+    pub(super) fn facts<'a>(
+        &self,
+        statistics: &'a Statistics,
+    ) -> Option<&'a statistics::Partition> {
+        let topic = statistics.topics.get(&self.topic)?;
+        topic.partitions.get(&self.number)
+    }
+}
+
+impl fmt::Display for Partition {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Self { topic, number } = self;
+        write!(f, "partition {number} of the Kafka topic {topic:?}")
     }
 }
 
@@ -85,7 +104,7 @@ impl Segment {
     }
 }
 
-/// The offsets of each Kafka partition that is assigned to this member and has delivered a message.
+/// The offsets of each Kafka partition that is assigned to this member and has been read from.
 #[derive(Default)]
 pub(super) struct Partitions(Mutex<HashMap<Partition, Arc<Mutex<Segment>>>>);
 
@@ -135,12 +154,29 @@ impl Partitions {
         Tracked { segment, place }
     }
 
-    /// Notes that the partition has no further message before the offset `next`.
-    pub(super) fn advance(&self, partition: &Partition, next: i64) {
-        if let Some(segment) = lock(&self.0).get(partition) {
-            let mut segment = lock(segment);
-            segment.end = segment.end.max(next);
+    /// Notes that the partition has no further message before the offset `next`. If no message has
+    /// been received from it, its first segment begins there.
+    pub(super) fn advance(&self, partition: Partition, next: i64) {
+        let mut partitions = lock(&self.0);
+        let first_segment = || Arc::new(Mutex::new(Segment::new(next, None)));
+        let mut segment = lock(partitions.entry(partition).or_insert_with(first_segment));
+        segment.end = segment.end.max(next);
+    }
+
+    /// The partitions that have been read from since they were assigned.
+    pub(super) fn tracked(&self) -> TopicPartitionList {
+        let mut list = TopicPartitionList::new();
+        for Partition { topic, number } in lock(&self.0).keys() {
+            list.add_partition(topic, *number);
         }
+        list
+    }
+
+    pub(super) fn has_unacknowledged(&self) -> bool {
+        lock(&self.0).values().any(|segment| {
+            let segment = lock(segment);
+            segment.position() < segment.end
+        })
     }
 
     /// Returns each partition whose position has changed since the last call, with that position.
@@ -208,12 +244,19 @@ mod tests {
     fn a_transaction_marker_is_passed_only_once_the_records_before_it_are_settled() {
         let partitions = Partitions::default();
         let segment = partitions.receive(&orders(), 4).segment;
-        partitions.advance(&orders(), 6);
+        partitions.advance(orders(), 6);
         assert_eq!(changes(&partitions), [4]);
 
         lock(&segment).acknowledge(4);
         assert_eq!(changes(&partitions), [6]);
         assert_eq!(partitions.receive(&orders(), 6).place, Place::Later);
+    }
+
+    #[test]
+    fn aborted_records_are_passed_even_if_no_other_record_has_been_received() {
+        let partitions = Partitions::default();
+        partitions.advance(orders(), 6);
+        assert_eq!(changes(&partitions), [6]);
     }
 
     #[test]

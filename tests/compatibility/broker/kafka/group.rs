@@ -2,6 +2,8 @@
 
 use std::collections::HashSet;
 
+use sqlx::Executor;
+
 use super::*;
 
 /// More in each partition than a consumer takes in while its handlers are busy.
@@ -9,6 +11,7 @@ const BACKLOG: usize = 4_500;
 
 async fn start_with_backlog() -> Kafka {
     let mut broker = start().await;
+    broker.config.set("session.timeout.ms", "3000");
     broker.config.set("max.poll.interval.ms", "3000");
     broker.publish(&numbered(0..BACKLOG, BACKLOG)).await;
     broker
@@ -96,4 +99,143 @@ async fn waiting_messages_of_a_revoked_partition_are_dropped() {
         .run(broker.source().await, take_over, handler)
         .await
         .unwrap();
+}
+
+/// Members join, leave and are killed, each while they hold unfinished records.
+async fn change_members(protocol: &str) {
+    const WAVE: usize = 600;
+
+    let (mut broker, database) = (start().await, prepared().await);
+    broker.use_protocol(protocol);
+    let mut members = vec![Child::member(&broker, &database)];
+    for (wave, change) in ["join", "join", "leave", "kill"].into_iter().enumerate() {
+        let messages = numbered(wave * WAVE..(wave + 1) * WAVE, 20);
+        broker.publish(&messages[..WAVE / 2]).await;
+        worked(&database, wave * WAVE + WAVE / 2).await;
+
+        // The lock keeps the other half unfinished. It follows duplicates of the first.
+        let mut migration = database.connect().await;
+        migration.execute("begin; lock work").await.unwrap();
+        broker.publish(&messages[WAVE / 4..]).await;
+        members[0].reports("holds records: true").await;
+        match change {
+            "join" => {
+                members.push(Child::member(&broker, &database));
+                members.last().unwrap().reports("holds records: true").await;
+            }
+            "leave" => members[0].signal("TERM"),
+            _ => drop(members.remove(0)),
+        }
+        migration.execute("commit").await.unwrap();
+        if change == "leave" {
+            assert!(members.remove(0).ended().await.success());
+        }
+    }
+
+    // The last member takes over every partition.
+    broker.publish(&numbered(4 * WAVE..5 * WAVE, 20)).await;
+    worked(&database, 5 * WAVE).await;
+    broker.drained().await;
+    assert_worked_once_in_order(&database, 5 * WAVE).await;
+    members[0].reports("Working").await;
+}
+
+#[tokio::test]
+async fn members_join_leave_and_are_killed_under_range() {
+    change_members("range").await;
+}
+
+#[tokio::test]
+async fn members_join_leave_and_are_killed_under_cooperative_sticky() {
+    change_members("cooperative-sticky").await;
+}
+
+#[tokio::test]
+async fn members_join_leave_and_are_killed_under_the_consumer_protocol() {
+    change_members("consumer").await;
+}
+
+/// Starts a member, and waits until it has processed the record with this id.
+async fn working_member(broker: &Kafka, database: &Database, id: usize) -> Child {
+    broker.send_all(0, id..id + 1).await;
+    let member = Child::member(broker, database);
+    worked(database, id + 1).await;
+    member
+}
+
+#[tokio::test]
+async fn a_member_has_committed_its_offsets_and_left_its_group_when_its_process_ends() {
+    for protocol in PROTOCOLS {
+        let (mut broker, database) = (start().await, prepared().await);
+        broker.use_protocol(protocol);
+        broker.config.set("auto.commit.interval.ms", "3600000");
+        for id in 0..3 {
+            let member = working_member(&broker, &database, id).await;
+            member.terminate().await;
+            let commit_of_an_outsider = broker.try_to_commit(&[(1, 0)]).await;
+            assert_eq!(commit_of_an_outsider, Ok(()), "{protocol}");
+            assert_eq!(broker.unacknowledged().await, 0, "{protocol}");
+        }
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_process_can_end_while_its_broker_is_dead() {
+    let (mut broker, database) = (start_behind_proxy().await, prepared().await);
+    // librdkafka tries for this long to commit its last offsets, which is longer than a test waits.
+    broker.config.set("session.timeout.ms", "300000");
+    broker.config.set("auto.commit.interval.ms", "3600000");
+    let member = working_member(&broker, &database, 0).await;
+    broker.set_reachable(false);
+    member.reports("Paused").await;
+    member.terminate().await;
+}
+
+#[tokio::test]
+async fn one_of_two_members_with_the_same_instance_id_ends_and_names_the_setting() {
+    for protocol in ["range", "consumer"] {
+        let (mut broker, database) = (start().await, prepared().await);
+        broker.use_protocol(protocol);
+        broker.config.set("group.instance.id", "billing-1");
+        let first = working_member(&broker, &database, 0).await;
+        let mut members = vec![first, Child::member(&broker, &database)];
+
+        let find_ended = async || members.iter_mut().position(Child::has_ended);
+        let index = eventually("the end of a member", find_ended).await;
+        let mut fenced = members.remove(index);
+        assert_eq!(fenced.ended().await.code(), Some(1));
+        assert!(fenced.output().contains("has the same group.instance.id"));
+
+        broker.send_all(0, 1..2).await;
+        worked(&database, 2).await;
+        members[0].reports("Working").await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_refused_change_from_cooperative_sticky_to_the_consumer_protocol_is_reported() {
+    let (mut broker, database) = (start().await, prepared().await);
+    broker.use_protocol("cooperative-sticky");
+    // Kafka refuses only once the old members have been through a rebalance.
+    let mut old_members = Vec::new();
+    for _ in 0..2 {
+        let mut source = connected(broker.source().await).await;
+        eventually("a record", async || {
+            broker.publish(&numbered(0..30, 30)).await;
+            receive(&mut source, Duration::from_secs(1)).await
+        })
+        .await;
+        old_members.push(source);
+    }
+
+    broker.config.remove("partition.assignment.strategy");
+    broker.use_protocol("consumer");
+    let member = Child::member(&broker, &database);
+    sleep(Duration::from_secs(30)).await;
+    member.reports("unable to join").await;
+
+    for source in old_members {
+        source.close().await;
+    }
+    member.reports("Working").await;
 }

@@ -1,6 +1,7 @@
 //! Outages of a part of the cluster, which librdkafka waits out without returning an error.
 
 use rdkafka::types::{RDKafkaApiKey as Request, RDKafkaRespErr as Answer};
+use tokio::sync::Barrier;
 
 use super::*;
 
@@ -8,29 +9,98 @@ use super::*;
 const MANY: usize = 10_000;
 
 /// Starts a consumer, and runs the script once it has committed an offset in partition 0.
-async fn while_consuming(script: impl AsyncFnOnce(&Kafka, &Database, &Health)) {
-    let (broker, database) = (start_mock().await, prepared().await);
-    // In later versions, the mock crashes when it answers a fetch of a partition without a leader.
-    let (cluster, _) = broker.mock();
-    cluster
-        .apiversion(Request::Fetch, Some(0), Some(11))
-        .unwrap();
-
+async fn while_consuming(broker: &Kafka, script: impl AsyncFnOnce(&Database, &Health)) {
+    let database = prepared().await;
     let consumer = consumer(&database.pool);
     let health = consumer.health();
     let script = async {
         broker.send(0, "first", Some(b"sound")).await;
         broker.drained().await;
-        script(&broker, &database, &health).await;
+        script(&database, &health).await;
     };
     let source = broker.source().await;
     consumer.run(source, script, work).await.unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_frozen_broker_is_reported_until_it_answers_again() {
+    // Otherwise the broker would declare itself dead when it wakes up, and list no broker at all.
+    // librdkafka sometimes never recovers from that, as `docs/kafka.md` says.
+    let node = Node::single("broker.session.timeout.ms=600000");
+    let (short_session, mut long_session) = (start_at(node.port).await, start_at(node.port).await);
+    // Only the first member loses its partitions, and has none left to ask about.
+    long_session.config.set("session.timeout.ms", "300000");
+
+    let both = Barrier::new(2);
+    let script = async |broker: &Kafka, cause: &str, database: &Database, health: &Health| {
+        if both.wait().await.is_leader() {
+            node.signal("STOP");
+        }
+        paused(health, cause).await;
+        for _ in 0..100 {
+            sleep(Duration::from_millis(100)).await;
+            assert_ne!(health.status(), Status::Working);
+        }
+
+        if both.wait().await.is_leader() {
+            node.signal("CONT");
+        }
+        broker.send(0, "second", Some(b"sound")).await;
+        worked(database, 2).await;
+        working(health).await;
+    };
+    let cases = [
+        (&short_session, "broker"),
+        (&long_session, "does not answer"),
+    ];
+    let runs = cases.map(|(broker, cause)| {
+        while_consuming(broker, async move |database, health| {
+            script(broker, cause, database, health).await;
+        })
+    });
+    futures_util::future::join_all(runs).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_topic_that_was_created_again_is_reported_with_a_remedy_that_loses_nothing() {
+    let mut node = Node::single("");
+    let (mut broker, database) = (start_at(node.port).await, prepared().await);
+    broker.config.set("session.timeout.ms", "120000");
+    // A restart raises the leader epoch, which the new topic then does not reach.
+    node.stop();
+    node.start();
+    broker.producer = broker.direct.create().unwrap();
+    broker.send_all(0, 0..25).await;
+
+    let first = consumer(&database.pool);
+    let health = first.health();
+    let script = async {
+        broker.committed(0, 25).await;
+        let (admin, options) = broker.admin();
+        let topic = broker.topic(QUEUE);
+        admin.delete_topics(&[&topic], &options).await.unwrap();
+        broker.create_topic(QUEUE, PARTITIONS, 1).await;
+        let producer = broker.direct.create().unwrap();
+        for id in 25..60 {
+            broker.send_with(&producer, 0, id, Some(b"sound")).await;
+        }
+        paused(&health, "reset its offsets to the earliest").await;
+    };
+    let source = broker.source().await;
+    first.run(source, script, work).await.unwrap();
+
+    broker.reset_offsets("", "--to-earliest").await;
+    consumer(&database.pool)
+        .run(broker.source().await, worked(&database, 60), work)
+        .await
+        .unwrap();
+    assert_worked_once_in_order(&database, 60).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_group_without_a_coordinator_is_reported_until_it_has_one_again() {
-    while_consuming(async |broker, database, health| {
-        let (cluster, _) = broker.mock();
+    let (broker, cluster) = start_mock();
+    while_consuming(&broker, async |database, health| {
         let unavailable = Answer::RD_KAFKA_RESP_ERR_COORDINATOR_NOT_AVAILABLE;
         cluster.request_errors(Request::FindCoordinator, &[unavailable; MANY]);
         cluster.request_errors(Request::Heartbeat, &[unavailable]);
@@ -48,15 +118,24 @@ async fn a_group_without_a_coordinator_is_reported_until_it_has_one_again() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_partition_without_a_leader_is_reported_while_the_others_are_consumed() {
-    while_consuming(async |broker, database, health| {
-        let (cluster, _) = broker.mock();
-        cluster.partition_leader(QUEUE, 2, None).unwrap();
-        paused(health, "partition 2 of the Kafka topic \"orders\" has no").await;
+    let (broker, cluster) = start_mock();
+    // In later versions, the mock crashes when it answers a fetch of a partition without a leader.
+    cluster
+        .apiversion(Request::Fetch, Some(0), Some(11))
+        .unwrap();
+    let topic = broker.topic(QUEUE);
+    while_consuming(&broker, async |database, health| {
+        cluster.partition_leader(&topic, 2, None).unwrap();
+        paused(
+            health,
+            &format!("partition 2 of the Kafka topic {topic:?} has no"),
+        )
+        .await;
         warned(&["partition 2", "no reachable leader"]).await;
         broker.send(0, "second", Some(b"sound")).await;
         worked(database, 2).await;
 
-        cluster.partition_leader(QUEUE, 2, Some(1)).unwrap();
+        cluster.partition_leader(&topic, 2, Some(1)).unwrap();
         working(health).await;
     })
     .await;
@@ -64,8 +143,8 @@ async fn a_partition_without_a_leader_is_reported_while_the_others_are_consumed(
 
 #[tokio::test(flavor = "multi_thread")]
 async fn commits_that_fail_are_logged_and_reported_until_one_succeeds() {
-    while_consuming(async |broker, _, health| {
-        let (cluster, _) = broker.mock();
+    let (broker, cluster) = start_mock();
+    while_consuming(&broker, async |_, health| {
         let refusal = Answer::RD_KAFKA_RESP_ERR_INVALID_COMMIT_OFFSET_SIZE;
         cluster.request_errors(Request::OffsetCommit, &[refusal; MANY]);
         broker.send(0, "second", Some(b"sound")).await;
@@ -77,4 +156,38 @@ async fn commits_that_fail_are_logged_and_reported_until_one_succeeds() {
         working(health).await;
     })
     .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_commit_that_waits_for_the_coordinator_holds_up_no_partition() {
+    let (mut broker, cluster) = start_mock();
+    // A commit waits for this long, which is longer than a test waits.
+    broker.config.set("session.timeout.ms", "300000");
+    while_consuming(&broker, async |database, health| {
+        let unavailable = Answer::RD_KAFKA_RESP_ERR_COORDINATOR_NOT_AVAILABLE;
+        cluster.request_errors(Request::FindCoordinator, &[unavailable; MANY]);
+        cluster.request_errors(Request::Heartbeat, &[unavailable]);
+        paused(health, "coordinator").await;
+
+        // The first record of a partition causes a commit.
+        broker.send_all(1, 0..1).await;
+        worked(database, 2).await;
+        broker.send_all(0, 1..2).await;
+        worked(database, 3).await;
+        cluster.clear_request_errors(Request::FindCoordinator);
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_commit_that_moves_the_position_back_is_repeated_until_it_succeeds() {
+    let (broker, cluster) = start_mock();
+    broker.commit(&[(0, 50)]).await;
+    broker.send_all(0, 0..20).await;
+    let refusal = Answer::RD_KAFKA_RESP_ERR_INVALID_COMMIT_OFFSET_SIZE;
+    cluster.request_errors(Request::OffsetCommit, &[refusal; 3]);
+    consumer(&prepared().await.pool)
+        .run(broker.source().await, broker.committed(0, 20), work)
+        .await
+        .unwrap();
 }

@@ -1,4 +1,4 @@
-//! A group that starts at the end of the log does so once, unless its offset leaves the log.
+//! Where a group starts, and what happens if its offset leaves the log or the log is cut.
 
 use sqlx::Executor;
 
@@ -6,7 +6,7 @@ use super::*;
 
 /// Nothing is committed in the background while a test runs.
 async fn start_at_latest() -> Kafka {
-    let mut broker = start_mock().await;
+    let mut broker = start().await;
     broker.config.set("auto.offset.reset", "latest");
     broker.config.set("auto.commit.interval.ms", "3600000");
     broker
@@ -32,6 +32,7 @@ async fn records_that_wait_or_arrive_during_the_first_restart_of_a_group_are_pro
                 .collect::<Option<Vec<_>>>()
         };
         eventually("a position in every partition", has_all).await;
+        assert_eq!(count_warnings(&["starts at its end", &broker.prefix]), 3);
         // One key fills one partition, and leaves the others without a record.
         broker.publish(&numbered(0..1_500, 1)).await;
         let has_received = async || (health.waiting().messages >= 1_000).then_some(());
@@ -53,44 +54,84 @@ async fn records_that_wait_or_arrive_during_the_first_restart_of_a_group_are_pro
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_position_outside_the_log_is_corrected_before_a_record_is_handed_over() {
+async fn a_position_outside_the_log_is_corrected_when_the_first_record_arrives() {
     let broker = start_at_latest().await;
-    broker.set_positions(1_000_000).await;
+    broker.commit(&[(0, 1_000_000)]).await;
 
     // Records are skipped until the source has found the end of the log.
     let mut source = connected(broker.source().await).await;
     let received = eventually("a record", async || {
-        broker.publish(&numbered(0..1, 1)).await;
+        broker.send_all(0, 0..1).await;
         timeout(Duration::from_millis(200), source.next())
             .await
             .ok()
     })
     .await;
 
-    let position = received.unwrap().unwrap().delivery.position.unwrap();
-    let parts: Vec<&str> = position.split(':').collect();
-    let partition: usize = parts[2].parse().unwrap();
-    assert_eq!(broker.positions().await[partition], parts[3].parse().ok());
+    let offset = received.unwrap().unwrap().delivery.kafka_offset().unwrap();
+    broker.committed(0, offset as u64).await;
     source.close().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_position_that_has_left_the_log_causes_a_warning_that_says_what_is_skipped() {
     let cases = [
-        ("latest", 1, "skips to the end"),
-        ("earliest", 2, "continues with the oldest record"),
+        ("latest", "skips to the end"),
+        ("earliest", "continues with the oldest record"),
     ];
-    for (reset, offset, consequence) in cases {
-        let mut broker = start_mock().await;
+    for (reset, consequence) in cases {
+        let mut broker = start().await;
         broker.config.set("auto.offset.reset", reset);
-        // The mock keeps 5 MiB of each partition.
-        for id in 0..10 {
-            broker.send(0, &id.to_string(), Some(&[0; 900_000])).await;
-        }
-        broker.set_positions(offset).await;
+        broker.send_all(0, 0..10).await;
+        broker.commit(&[(0, 2)]).await;
+        broker.delete_records(0, 5).await;
 
         let source = connected(broker.source().await).await;
-        warned(&[consequence, "orders [0]", &format!("at offset {offset} ")]).await;
+        let partition = format!("{} [0]", broker.topic(QUEUE));
+        warned(&[consequence, &partition, "at offset 2 "]).await;
         source.close().await;
     }
+}
+
+#[tokio::test]
+async fn without_a_reset_policy_a_group_that_has_no_offset_ends_the_run() {
+    let (mut broker, database) = (start().await, prepared().await);
+    broker.config.set("auto.offset.reset", "error");
+    let error = refusal(consumer(&database.pool), broker.source().await).await;
+    assert!(error.contains("AutoOffsetReset"), "{error}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn ids_by_position_do_not_repeat_after_the_log_was_cut() {
+    let mut node = Node::single("");
+    let (mut broker, database) = (start_at(node.port).await, prepared().await);
+    broker.config.set("session.timeout.ms", "120000");
+    let log = node::log_file(node.folder.path(), &broker.topic(QUEUE), 0);
+    broker.send_all(0, 0..20).await;
+    let size_of_twenty = std::fs::metadata(&log).unwrap().len();
+    broker.send_all(0, 20..50).await;
+
+    let script = async {
+        broker.committed(0, 50).await;
+        // To a client, this looks like the election of a replica that has only 20 records.
+        node.kill();
+        let file = std::fs::File::options().write(true).open(&log).unwrap();
+        file.set_len(size_of_twenty).unwrap();
+        node.start();
+
+        let producer = broker.direct.create().unwrap();
+        for id in 50..90 {
+            broker.send_with(&producer, 0, id, Some(b"sound")).await;
+            if id == 50 {
+                broker.committed(0, 21).await;
+            }
+        }
+        worked(&database, 90).await;
+    };
+    let (inbox, pool) = (Inbox::new("inbox").unwrap(), database.pool.clone());
+    Consumer::new("billing", inbox, pool, IdSource::position())
+        .run(broker.source().await, script, work)
+        .await
+        .unwrap();
+    assert_eq!(broker.positions().await[0], Some(60));
 }

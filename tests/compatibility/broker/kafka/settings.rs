@@ -1,20 +1,25 @@
-//! Compression, several topics, TLS and SCRAM.
+//! Compression, lists of topics, TLS and SCRAM.
 
 use super::*;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn every_compression_is_read_from_several_topics() {
-    // The mock stores batches as they are sent.
-    let (mut broker, database) = (start_mock().await, prepared().await);
+    let (mut broker, database) = (start().await, prepared().await);
+    broker.create_topic("refunds", PARTITIONS, 1).await;
     for codec in ["gzip", "snappy", "lz4", "zstd"] {
-        let mut config = broker.config.clone();
+        let mut config = broker.direct.clone();
         broker.producer = config.set("compression.type", codec).create().unwrap();
         let messages = [QUEUE, "refunds"].map(|topic| {
             Delivery::new(topic, [0; 10_000]).with_header("event-id", format!("{topic} {codec}"))
         });
         broker.publish(&messages).await;
     }
-    let source = KafkaSource::new(broker.config.config_map(), [QUEUE, "refunds"], DEAD_LETTERS);
+    let topics = [QUEUE, "refunds"].map(|name| broker.topic(name));
+    let source = KafkaSource::new(
+        broker.config.config_map(),
+        topics,
+        broker.topic(DEAD_LETTERS),
+    );
     consumer(&database.pool)
         .run(source, worked(&database, 8), work)
         .await
@@ -22,50 +27,111 @@ async fn every_compression_is_read_from_several_topics() {
     assert_eq!(broker.unacknowledged().await, 4, "only `orders` is counted");
 }
 
+#[tokio::test]
+async fn a_pattern_of_topics_is_refused() {
+    let database = prepared().await;
+    for pattern in ["^orders", "orders.*"] {
+        let settings = [
+            ("bootstrap.servers", "127.0.0.1:1"),
+            ("group.id", "billing"),
+        ];
+        let source = KafkaSource::new(settings, [pattern], DEAD_LETTERS);
+        let error = refusal(consumer(&database.pool), source).await;
+        assert!(error.contains("patterns are not supported"), "{error}");
+    }
+}
+
+/// A source that connects to a port with TLS. `config_map` would hide the secrets in `settings`.
+#[cfg(feature = "kafka-tls")]
+fn secure_source(broker: &Kafka, port: u16, settings: &[(&str, &str)]) -> KafkaSource {
+    let address = format!("127.0.0.1:{port}");
+    let authority = file("authority.crt");
+    let mut all = broker.config.config_map();
+    all.extend([
+        ("bootstrap.servers", &*address),
+        ("ssl.ca.location", &authority),
+    ]);
+    all.extend(settings.iter().copied());
+    KafkaSource::new(all, [broker.topic(QUEUE)], broker.topic(DEAD_LETTERS))
+}
+
+#[cfg(feature = "kafka-tls")]
+fn file(name: &str) -> String {
+    SHARED.folder.join(name).display().to_string()
+}
+
 #[cfg(feature = "kafka-tls")]
 #[tokio::test]
-async fn tls_and_scram_work_and_a_wrong_password_or_certificate_ends_the_run() {
-    let (mut broker, database) = (start().await, prepared().await);
-    broker
-        .publish(&[message(1, "sound"), message(2, "malformed")])
-        .await;
-    let (folder, port) = (tempfile::tempdir().unwrap(), free_port());
-    let certificate = folder.path().join("certificate");
-    let mut command = Command::new("python3");
-    command.args(["-c", include_str!("gateway.py"), &port.to_string()]);
-    command
-        .arg(broker.config.get("bootstrap.servers").unwrap())
-        .current_dir(&folder);
-    let _gateway = Process::start(&mut command, folder, port);
-    broker
-        .config
-        .set("bootstrap.servers", format!("127.0.0.1:{port}"))
-        .set("security.protocol", "sasl_ssl")
-        .set("ssl.ca.location", certificate.to_str().unwrap())
-        .set("sasl.mechanism", "SCRAM-SHA-512")
-        .set("sasl.username", "billing")
-        .set("sasl.password", "right");
-    let source = |setting, value| {
-        // `config_map` hides the values of secrets.
-        let mut settings = broker.config.config_map();
-        settings.extend([("sasl.password", "right"), (setting, value)]);
-        KafkaSource::new(settings, [QUEUE], DEAD_LETTERS)
+async fn scram_works_with_the_least_permissions_and_a_wrong_login_ends_the_run() {
+    let (broker, database) = (start().await, prepared().await);
+    let source = |change| {
+        let settings = [
+            ("security.protocol", "sasl_ssl"),
+            ("sasl.mechanism", "SCRAM-SHA-512"),
+            ("sasl.username", "billing"),
+            ("sasl.password", node::PASSWORD),
+            change,
+        ];
+        secure_source(&broker, SHARED.scram_port, &settings)
     };
-    for (setting, value, reason) in [
-        ("sasl.password", "s3cret", "wrong password"),
-        ("sasl.pasword", "s3cret", "sasl.pasword"),
-        ("ssl.ca.location", "probe", "certificate"),
+    for (change, reason) in [
+        (("sasl.password", "s3cret"), "invalid credentials"),
+        (("sasl.pasword", "s3cret"), "sasl.pasword"),
+        (("ssl.ca.location", "probe"), "certificate"),
+        (("client.id", "without permissions"), "uthorization failed"),
     ] {
-        let source = source(setting, value);
-        let error = refusal(consumer(&database.pool), source).await;
+        let error = refusal(consumer(&database.pool), source(change)).await;
         assert!(
             error.contains(reason) && !error.contains("s3cret"),
             "{error}"
         );
     }
+
+    let [queue, dead] = [QUEUE, DEAD_LETTERS].map(|name| broker.topic(name));
+    for permission in [
+        format!("--operation Read --topic {queue} --group {queue}"),
+        format!("--operation Write --topic {dead}"),
+    ] {
+        let address = broker.address();
+        let grant = format!("--bootstrap-server {address} --add --allow-principal User:billing");
+        node::tool("AclCommand", &format!("{grant} {permission}")).await;
+    }
+    broker
+        .publish(&[message(1, "sound"), message(2, "malformed")])
+        .await;
+    let consumer = consumer(&database.pool);
+    let health = consumer.health();
+    let script = async {
+        broker.drained().await;
+        harmless::stays_working(&health, harmless::DETECTION_TIME).await;
+    };
+    let source = source(("client.id", "billing"));
+    consumer.run(source, script, work).await.unwrap();
+    assert_worked_once_in_order(&database, 1).await;
+}
+
+#[cfg(feature = "kafka-tls")]
+#[tokio::test]
+async fn a_client_certificate_works_and_one_that_the_broker_refuses_ends_the_run() {
+    let (broker, database) = (start().await, prepared().await);
+    let source = |client: &str| {
+        let [certificate, key] = ["crt", "key"].map(|kind| file(&format!("{client}.{kind}")));
+        let settings = [
+            ("security.protocol", "ssl"),
+            ("ssl.certificate.location", &certificate),
+            ("ssl.key.location", &key),
+        ];
+        secure_source(&broker, SHARED.tls_port, &settings)
+    };
+    let no_certificate = secure_source(&broker, SHARED.tls_port, &[("security.protocol", "ssl")]);
+    for refused in [no_certificate, source("stranger"), source("expired")] {
+        let error = refusal(consumer(&database.pool), refused).await;
+        assert!(error.contains("a TLS certificate was refused"), "{error}");
+    }
+
+    broker.send_all(0, 0..1).await;
     consumer(&database.pool)
-        .run(source("client.id", "billing"), broker.drained(), work)
+        .run(source("trusted"), worked(&database, 1), work)
         .await
         .unwrap();
-    assert_worked_once_in_order(&database, 1).await;
 }

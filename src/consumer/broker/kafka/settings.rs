@@ -1,0 +1,135 @@
+//! Derives the settings of a source's three clients from those that the user has given.
+
+use std::time::Duration;
+
+use rdkafka::{ClientConfig, config::RDKafkaLogLevel};
+
+use super::stalls::SAMPLE_INTERVAL;
+
+/// The syslog level of errors, as the setting `log_level` takes it.
+const SYSLOG_ERROR: &str = "3";
+
+/// The user's settings for librdkafka, on top of our defaults.
+#[derive(Clone)]
+pub(super) struct Settings(ClientConfig);
+
+impl Settings {
+    pub(super) fn new(
+        settings: impl IntoIterator<Item = (impl Into<String>, impl Into<String>)>,
+    ) -> Self {
+        let mut config = ClientConfig::new();
+        config.set("auto.offset.reset", "earliest");
+        config.set("auto.commit.interval.ms", "1000");
+        config.set("check.crcs", "true");
+        config.set("fetch.wait.max.ms", "500");
+        // By default, librdkafka buffers 100,000 messages and then stops fetching for a second.
+        config.set("queued.min.messages", "10000");
+        config.set("fetch.queue.backoff.ms", "50");
+        for (key, value) in settings {
+            config.set(key, value);
+        }
+        Self(config)
+    }
+
+    /// The name of a required setting that has no value.
+    pub(super) fn missing(&self) -> Option<&'static str> {
+        let is_missing = |name: &&str| self.0.get(name).is_none_or(str::is_empty);
+        ["bootstrap.servers", "group.id"]
+            .into_iter()
+            .find(is_missing)
+    }
+
+    /// Whether a partition without a committed position is read from its end.
+    pub(super) fn starts_at_end(&self) -> bool {
+        // librdkafka accepts three names for the end of a partition.
+        let reset = self.0.get("auto.offset.reset").unwrap_or_default();
+        matches!(reset.to_lowercase().as_str(), "latest" | "largest" | "end")
+    }
+
+    /// Whether the group uses the protocol that came with Kafka 4.
+    pub(super) fn has_consumer_protocol(&self) -> bool {
+        let protocol = self.0.get("group.protocol").unwrap_or_default();
+        protocol.eq_ignore_ascii_case("consumer")
+    }
+
+    /// How long a broker may hold back its response to a fetch.
+    pub(super) fn fetch_wait(&self) -> Duration {
+        self.duration("fetch.wait.max.ms")
+    }
+
+    /// The time between two commits in the background.
+    pub(super) fn commit_interval(&self) -> Duration {
+        self.duration("auto.commit.interval.ms")
+    }
+
+    /// Reads a setting that has a default above. librdkafka refuses a value that is not a number.
+    fn duration(&self, name: &str) -> Duration {
+        let millis = self
+            .0
+            .get(name)
+            .and_then(|millis| millis.trim().parse().ok());
+        Duration::from_millis(millis.unwrap_or_default())
+    }
+
+    /// The settings of the group's member.
+    pub(super) fn for_member(&self) -> ClientConfig {
+        let mut config = self.0.clone();
+        // Make librdkafka commit only the offsets that we store, not those it has merely fetched.
+        config.set("enable.auto.commit", "true");
+        config.set("enable.auto.offset.store", "false");
+        let interval_ms = SAMPLE_INTERVAL.as_millis().to_string();
+        config.set("statistics.interval.ms", interval_ms);
+        // `Group::log` needs librdkafka's warnings, even if the application filters them out.
+        if (config.log_level as i32) < RDKafkaLogLevel::Warning as i32 {
+            config.set_log_level(RDKafkaLogLevel::Warning);
+        }
+        config
+    }
+
+    /// The settings of a client that only asks questions.
+    pub(super) fn for_inspector(&self) -> ClientConfig {
+        let mut config = self.0.clone();
+        config.remove("group.id").remove("statistics.interval.ms");
+        config
+    }
+
+    /// The settings of the producer of dead letters.
+    pub(super) fn for_producer(&self) -> ClientConfig {
+        let mut config = self.0.clone();
+        // Log only errors: the dead-letter producer would warn about every consumer-only setting.
+        config.set("log_level", SYSLOG_ERROR);
+        config.set_log_level(RDKafkaLogLevel::Error);
+        // The original is acknowledged after its dead letter, which must not be lost afterwards.
+        override_all(&mut config, ["acks", "request.required.acks"], "all");
+        // Time out before `ANSWER_TIMEOUT`, after which the consumer retries the dead letter.
+        let timeout = ["message.timeout.ms", "delivery.timeout.ms"];
+        override_all(&mut config, timeout, "9000");
+        // Leave the limit on the size of a message to the broker.
+        config.set("message.max.bytes", "100000000");
+        config
+    }
+}
+
+/// Sets a topic setting under all of its names, because they reach librdkafka in a random order.
+fn override_all(config: &mut ClientConfig, names: [&str; 2], value: &str) {
+    for name in names {
+        config.remove(&format!("topic.{name}")).set(name, value);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn no_setting_keeps_a_dead_letter_from_waiting_for_all_replicas() {
+        for name in ["acks", "request.required.acks", "topic.acks"] {
+            // Each try passes the settings in another order.
+            for _ in 0..20 {
+                let config = Settings::new([(name, "0")]).for_producer();
+                let acks = config.create_native_config().unwrap().get("acks");
+                assert_eq!(acks.unwrap(), "-1", "{name}");
+            }
+        }
+    }
+}

@@ -1,0 +1,106 @@
+//! Consumers that run in processes of their own: `examples/kafka.rs` and `program.rs`.
+
+use std::{
+    env, fs,
+    path::{Path, PathBuf},
+    process::{Command, ExitStatus},
+};
+
+use super::*;
+use crate::support::{signal, succeeded};
+
+/// The folder with both programs. Cargo does not build examples for a single test binary.
+static PROGRAMS: LazyLock<PathBuf> = LazyLock::new(|| {
+    let mut cargo = Command::new(env!("CARGO"));
+    cargo.args(["build", "--locked", "--offline", "--all-features"]);
+    cargo.args(["--example", "kafka", "--example", "kafka_member"]);
+    // These describe this test, and would make cargo run the build scripts of dependencies again.
+    for (name, _) in env::vars() {
+        if name.starts_with("CARGO_PKG_") || name.starts_with("CARGO_MANIFEST_") {
+            cargo.env_remove(name);
+        }
+    }
+    succeeded(cargo.output().unwrap());
+    let target = Path::new(env!("CARGO_TARGET_TMPDIR")).parent().unwrap();
+    target.join("debug/examples")
+});
+
+/// A running consumer. It is killed when it is dropped.
+pub(super) struct Child {
+    process: tokio::process::Child,
+    output: NamedTempFile,
+}
+
+impl Child {
+    /// Starts `program.rs` with the settings of this broker.
+    pub(super) fn member(broker: &Kafka, database: &Database) -> Self {
+        let mut arguments = vec![broker.topic(QUEUE), broker.topic(DEAD_LETTERS)];
+        for (name, value) in broker.config.config_map() {
+            arguments.push(format!("{name}={value}"));
+        }
+        Self::start("kafka_member", &arguments, broker, database)
+    }
+
+    pub(super) fn example(broker: &Kafka, database: &Database) -> Self {
+        Self::start("kafka", &[], broker, database)
+    }
+
+    fn start(program: &str, arguments: &[String], broker: &Kafka, database: &Database) -> Self {
+        let output = NamedTempFile::new().unwrap();
+        let process = tokio::process::Command::new("setpriv")
+            .arg("--pdeathsig=KILL")
+            .arg(PROGRAMS.join(program))
+            .args(arguments)
+            .env("DATABASE_URL", &database.url)
+            .env("KAFKA_BROKERS", broker.address())
+            .env("NO_COLOR", "1")
+            // A process that aborts can leave a core file.
+            .current_dir(env!("CARGO_TARGET_TMPDIR"))
+            .stdout(output.as_file().try_clone().unwrap())
+            .stderr(output.as_file().try_clone().unwrap())
+            .kill_on_drop(true)
+            .spawn()
+            .unwrap();
+        Self { process, output }
+    }
+
+    pub(super) fn output(&self) -> String {
+        String::from_utf8_lossy(&fs::read(&self.output).unwrap()).into_owned()
+    }
+
+    /// Waits until the latest line with the status contains this text.
+    pub(super) async fn reports(&self, text: &str) {
+        let is_reported = async || {
+            let output = self.output();
+            let report = output.lines().rfind(|line| line.starts_with("status: "))?;
+            report.contains(text).then_some(())
+        };
+        eventually(&format!("a report of {text:?}"), is_reported).await;
+    }
+
+    pub(super) fn signal(&self, name: &str) {
+        signal(self.process.id().unwrap(), name);
+    }
+
+    pub(super) fn has_ended(&mut self) -> bool {
+        self.process.try_wait().unwrap().is_some()
+    }
+
+    pub(super) async fn ended(&mut self) -> ExitStatus {
+        let status = timeout(PATIENCE, self.process.wait()).await;
+        status.expect("the end of a consumer").unwrap()
+    }
+
+    /// Sends SIGTERM, after which the consumer must end without an error.
+    pub(super) async fn terminate(mut self) {
+        self.signal("TERM");
+        assert!(self.ended().await.success());
+    }
+}
+
+impl Drop for Child {
+    fn drop(&mut self) {
+        // The test harness shows this if the test has failed.
+        println!("The output of a consumer:\n{}", self.output());
+    }
+}
