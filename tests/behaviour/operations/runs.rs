@@ -289,13 +289,14 @@ async fn new_days_have_the_tablespace_and_the_replica_identity_of_the_inbox() {
 }
 
 /// The leader of a parallel dump locks its tables, and each worker locks one again with `nowait`.
+/// No worker locks a partition that the run creates, whose lock lasts until just after its commit.
 #[tokio::test]
 #[ignore = "slow"]
 async fn a_run_never_queues_for_a_table_that_a_dump_has_locked() {
     for (application, tables) in [("pg_dump", "^inbox"), ("other", "_filter_|03_01$")] {
         let scenario = Scenario::first_day_due().await;
         let names = format!(
-            "select string_agg(oid::regclass::text, ', ') from pg_class
+            "select string_agg('only ' || oid::regclass::text, ', ') from pg_class
              where relname ~ '{tables}' and relkind in ('r', 'p')"
         );
         let lock = format!(
