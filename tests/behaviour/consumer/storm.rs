@@ -7,11 +7,12 @@ use std::{
     task::Poll,
 };
 
+use fastrand::Rng;
 use futures_util::FutureExt;
-use rand::seq::SliceRandom;
 use tokio::{sync::Notify, task::JoinSet};
 
 use super::*;
+use crate::support::seed;
 
 const MESSAGES: i64 = 150;
 
@@ -30,7 +31,10 @@ async fn every_message_is_processed_once_whatever_fails() {
     let pool = pool(&database, 8).await;
     let (kill, stop) = (Arc::new(Notify::new()), CancellationToken::new());
     let killer = tokio::spawn(kill_sessions(database.clone(), kill.clone(), stop.clone()));
-    let consumers = (0..8).map(|_| consume(inbox.clone(), pool.clone(), kill.clone()));
+    let consumers = (0..8).map(|number| {
+        let random = Rng::with_seed(seed() << 3 | number);
+        consume(inbox.clone(), pool.clone(), kill.clone(), random)
+    });
     let dropped_calls = JoinSet::from_iter(consumers).join_all().await;
     stop.cancel();
     assert!(killer.await.unwrap() > 0);
@@ -39,12 +43,12 @@ async fn every_message_is_processed_once_whatever_fails() {
     assert_eq!(database.value::<Vec<i64>>(counts).await, [MESSAGES; 2]);
 }
 
-/// Kills two sessions at each request, and returns how many it has killed.
+/// Kills the two oldest sessions at each request, and returns how many it has killed.
 async fn kill_sessions(database: Database, request: Arc<Notify>, stop: CancellationToken) -> i64 {
     let kill = "select count(pg_terminate_backend(pid)) from (
         select pid from pg_stat_activity
         where datname = current_database() and pid <> pg_backend_pid()
-        order by random() limit 2) as victims";
+        order by backend_start limit 2) as victims";
     let (mut session, mut killed) = (database.connect().await, 0);
     while stop.run_until_cancelled(request.notified()).await.is_some() {
         let count = sqlx::query_scalar::<_, i64>(kill).fetch_one(&mut session);
@@ -54,9 +58,9 @@ async fn kill_sessions(database: Database, request: Arc<Notify>, stop: Cancellat
 }
 
 /// Delivers each message until it was acknowledged twice. Returns how many calls it has dropped.
-async fn consume(inbox: Inbox, pool: PgPool, kill: Arc<Notify>) -> u32 {
+async fn consume(inbox: Inbox, pool: PgPool, kill: Arc<Notify>, mut random: Rng) -> u32 {
     let mut numbers = Vec::from_iter(0..MESSAGES);
-    numbers.shuffle(&mut rand::rng());
+    random.shuffle(&mut numbers);
     let mut queue = VecDeque::from(numbers.repeat(2));
     let mut dropped_calls = 0;
     for _ in 0..MAX_CALLS {
@@ -64,21 +68,22 @@ async fn consume(inbox: Inbox, pool: PgPool, kill: Arc<Notify>) -> u32 {
             return dropped_calls;
         };
         let message = message(&number.to_string());
+        let fault = random.u32(0..20);
         let handling = inbox.process(&pool, &message, async |transaction| {
             work(transaction, &message.id).await?;
-            match rand::random_range(0..20) {
+            match fault {
                 0 => Err(BoxError::from("a failure")),
                 1 => panic!("a panic of a handler"),
                 _ => Ok(()),
             }
         });
         let call = AssertUnwindSafe(handling).catch_unwind();
-        let result = drop_after(rand::random_range(0..60), call).await;
+        let result = drop_after(random.u32(0..60), call).await;
         dropped_calls += u32::from(result.is_none());
         if !matches!(result, Some(Ok(Ok(_)))) {
             queue.push_back(number);
         }
-        if rand::random_ratio(1, CALLS_PER_KILL) {
+        if random.u32(0..CALLS_PER_KILL) == 0 {
             kill.notify_one();
         }
     }
