@@ -130,23 +130,6 @@ pub(crate) fn tuple(items: &[impl Display]) -> String {
     format!("({})", items.join(", "))
 }
 
-/// Rewords the error of a parser, which describes the expected input in Rust's terms.
-pub(crate) fn parse_error(error: impl Display) -> String {
-    const REWORDINGS: [(&str, &str); 5] = [
-        // Every input of this type is a number of days.
-        ("expected u16", "expected a number of days, such as 7"),
-        ("expected a sequence", "expected a list in square brackets"),
-        ("invalid digit found in string", "expected a whole number"),
-        ("to a `i64`", "as a whole number"),
-        ("Failed to deserialize query string", "Invalid query string"),
-    ];
-    let mut text = error.to_string();
-    for (original, reworded) in REWORDINGS {
-        text = text.replace(original, reworded);
-    }
-    text
-}
-
 /// Formats the flag `--inbox public.inbox`, quoted so that it can be pasted into a shell.
 pub(crate) fn inbox_flag(inbox: impl Display) -> String {
     format!("--inbox {}", shell_word(&inbox.to_string()))

@@ -15,6 +15,7 @@ mod health;
 mod history;
 mod inbox;
 mod inspect;
+mod parse;
 mod plan;
 mod postgres;
 mod run;

@@ -230,7 +230,7 @@ pub(super) enum Command {
     /// choose a retention period with `--retention`.
     ///
     /// The command asks for confirmation, and then observes the statements that consumers send. It
-    /// stops if one of those statements would fail on an inbox, or if no insert arrives.
+    /// stops if one of those statements can fail on an inbox, or if no insert arrives.
     ///
     /// You can interrupt the command and run it again. With `--undo`, you can convert the inbox
     /// back to an ordinary table at any time.
@@ -291,7 +291,7 @@ pub(super) struct Adopt {
     #[arg(overrides_with = "watch")]
     pub(super) watch: Option<Duration>,
 
-    /// Adopt the table even if consumers or database functions use statements that will fail on an
+    /// Adopt the table even if consumers or database functions use statements that can fail on an
     /// inbox.
     #[arg(long, conflicts_with = "undo")]
     pub(super) ignore_statements: bool,

@@ -15,6 +15,7 @@ use super::{Variables, inbox_settings, redact};
 use crate::service::{
     format,
     inbox::{Scope, Settings},
+    parse,
     postgres::{ConnectionString, Database, UrlSource},
 };
 
@@ -37,6 +38,7 @@ pub(super) struct Section {
     url: Option<SecretString>,
     file: Option<PathBuf>,
     pub(super) variable: Option<String>,
+    #[serde(deserialize_with = "parse::list")]
     inbox: Vec<Map<String, Value>>,
 }
 

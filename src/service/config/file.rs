@@ -8,6 +8,7 @@ use serde::Deserialize;
 use serde_json::{Map, Value};
 
 use super::{Cron, Variables, databases, input, tokens::Http};
+use crate::service::parse;
 use crate::service::run::standbys::DEFAULT_MAX_POSTPONEMENT;
 
 const DEFAULT_OBSERVER_INTERVAL: Duration = Duration::from_secs(5);
@@ -17,6 +18,7 @@ const DEFAULT_OBSERVER_INTERVAL: Duration = Duration::from_secs(5);
 pub(super) struct File {
     pub(super) database: databases::UnnamedSection,
     pub(super) databases: BTreeMap<String, databases::Section>,
+    #[serde(deserialize_with = "parse::list")]
     pub(super) inbox: Vec<Map<String, Value>>,
     pub(super) schedule: Schedule,
     pub(super) observer: Observer,

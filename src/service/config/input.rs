@@ -8,8 +8,6 @@ use anyhow::{Context as _, Result, anyhow};
 use serde::de::DeserializeOwned;
 use serde_json::{Map, Value};
 
-use crate::service::format;
-
 /// The environment variables that are not empty.
 pub(crate) type Variables = BTreeMap<String, String>;
 
@@ -73,7 +71,7 @@ pub(super) fn deserialize<T: DeserializeOwned>(tree: Map<String, Value>) -> Resu
         let key = error.path().to_string();
         Invalid {
             key: redact(&key).into(),
-            problem: describe_problem(format::parse_error(error.inner())),
+            problem: describe_problem(error.inner().to_string()),
         }
     })
 }

@@ -11,6 +11,7 @@ use secrecy::{ExposeSecret, SecretString};
 use serde::{Deserialize, Deserializer, de::Error};
 
 use super::Variables;
+use crate::service::parse;
 
 const DEFAULT_PORT: u16 = 8087;
 const MIN_TOKEN_CHARACTERS: usize = 16;
@@ -24,7 +25,9 @@ const ADMIN_TOKEN: &str = "INBOXD_ADMIN_TOKEN";
 pub(crate) struct Http {
     #[serde(deserialize_with = "address")]
     pub(crate) listen: SocketAddr,
+    #[serde(deserialize_with = "parse::list")]
     read_tokens: Vec<TokenSource>,
+    #[serde(deserialize_with = "parse::list")]
     admin_tokens: Vec<TokenSource>,
 }
 

@@ -6,7 +6,7 @@ use std::{collections::BTreeSet, time::Duration};
 use serde::Deserialize;
 
 use super::{Identifier, InvalidSetting, OnExpiry, PartitionBy, Policy, QualifiedName};
-use crate::service::duration;
+use crate::service::{duration, parse};
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Deserialize, clap::Args)]
 #[serde(default, deny_unknown_fields)]
@@ -24,6 +24,7 @@ pub(crate) struct Settings {
 
     /// The number of daily partitions to create in advance. The default for a new inbox is 7.
     #[arg(long, value_name = "DAYS")]
+    #[serde(deserialize_with = "parse::days")]
     pub(crate) ahead: Option<u16>,
 
     /// How long an expired partition is kept before it is removed, in case the retention period was
@@ -38,6 +39,7 @@ pub(crate) struct Settings {
 
     /// The database roles that may insert into the inbox, separated by commas.
     #[arg(long, value_name = "ROLES", value_delimiter = ',')]
+    #[serde(deserialize_with = "parse::names")]
     pub(crate) consumer_roles: Option<Vec<String>>,
 
     /// The column by which the table is partitioned. Applies only to a new inbox.
@@ -49,7 +51,8 @@ pub(crate) struct Settings {
     pub(crate) partition_schema: Option<String>,
 
     /// Keep an expired partition as long as any of its rows matches this SQL condition, such as
-    /// "done_at is null". An empty value removes the stored condition.
+    /// "done_at is null or done_at > now() - interval '7 days'". An empty value removes the stored
+    /// condition.
     #[arg(long, value_name = "CONDITION")]
     pub(crate) keep_while: Option<String>,
 }

@@ -13,7 +13,6 @@ use serde::{Deserialize, de::DeserializeOwned};
 use utoipa::IntoParams;
 
 use super::error::ApiError;
-use crate::service::format;
 
 #[derive(FromRequestParts)]
 #[from_request(via(axum::extract::Path), rejection(ApiError))]
@@ -40,7 +39,7 @@ impl<T: RequestBody, S: Send + Sync> FromRequest<S> for Body<T> {
             Err(rejection) => rejection,
         };
         let cause = match rejection.source().and_then(Error::source) {
-            Some(cause) => format::parse_error(format!("The request body is invalid: {cause}")),
+            Some(cause) => format!("The request body is invalid: {cause}"),
             None => rejection.body_text(),
         };
         let detail = format!("{cause}. Send JSON such as {}", T::EXAMPLE);
@@ -59,12 +58,15 @@ pub(super) struct ReasonQuery {
 
 impl From<PathRejection> for ApiError {
     fn from(rejection: PathRejection) -> Self {
-        Self::invalid(format::parse_error(rejection.body_text()))
+        Self::invalid(rejection.body_text())
     }
 }
 
 impl From<QueryRejection> for ApiError {
     fn from(rejection: QueryRejection) -> Self {
-        Self::invalid(format::parse_error(rejection.body_text()))
+        match rejection.source() {
+            Some(cause) => Self::invalid(format!("Invalid query string: {cause}")),
+            None => Self::invalid(rejection.body_text()),
+        }
     }
 }

@@ -22,6 +22,7 @@ use crate::service::{
         repair,
     },
     inbox::QualifiedName,
+    parse,
     plan::MAX_FORECAST_DAYS,
     postgres::{Event, Pause, RunRecord},
 };
@@ -39,7 +40,7 @@ pub(super) struct Plan {
 #[into_params(parameter_in = Query)]
 pub(super) struct Horizon {
     /// The number of days to look ahead, from 0 to 366.
-    #[serde(default)]
+    #[serde(default, deserialize_with = "parse::days")]
     days: u16,
 }
 
@@ -117,6 +118,12 @@ impl IntoResponse for RunStarted {
     }
 }
 
+#[derive(Deserialize)]
+pub(super) struct ById {
+    #[serde(deserialize_with = "parse::id")]
+    pub(super) id: i64,
+}
+
 /// Returns one maintenance run with its steps.
 #[utoipa::path(
     get, path = "/v1/runs/{id}", params(("id" = i64, Path)),
@@ -124,7 +131,7 @@ impl IntoResponse for RunStarted {
 )]
 pub(super) async fn read_run(
     database: Authorized,
-    Path(id): Path<i64>,
+    Path(ById { id }): Path<ById>,
 ) -> ApiResult<Json<RunRecord>> {
     let run = database
         .execute(history::run(&database.context, id))
@@ -182,6 +189,7 @@ pub(super) struct EventQuery {
     #[param(value_type = Option<String>)]
     pub(super) inbox: Option<QualifiedName>,
     /// Return only events whose id is smaller than this value.
+    #[serde(default, deserialize_with = "parse::id")]
     before: Option<i64>,
 }
 

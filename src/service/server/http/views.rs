@@ -14,7 +14,7 @@ use super::{
     extract::{Path, Query},
     inboxes,
     messages::{self, MessageQuery},
-    runs::{self, EventQuery},
+    runs::{self, ById, EventQuery},
 };
 use crate::service::{
     inbox::QualifiedName,
@@ -37,11 +37,6 @@ type Input<T> = ApiResult<Query<T>>;
 #[derive(Deserialize)]
 pub(super) struct ByName {
     name: QualifiedName,
-}
-
-#[derive(Deserialize)]
-pub(super) struct ById {
-    id: i64,
 }
 
 /// The overview of all databases.
@@ -132,7 +127,7 @@ async fn run_page(
     database: Authorized,
     input: Input<ById>,
 ) -> ApiResult<RunPage<'_>> {
-    let Query(ById { id }) = input?;
+    let Query(id) = input?;
     let Json(run) = runs::read_run(database, Path(id)).await?;
     Ok(RunPage { frame, run })
 }
