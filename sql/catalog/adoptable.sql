@@ -237,6 +237,10 @@ select
     where prrelid = source.oid
   ) as memberships,
   exists (select from pg_class where relname = 'ar_internal_metadata') as is_rails,
+  exists (
+    select from pg_stat_activity
+    where datname = current_database() and application_name = 'PostgreSQL JDBC Driver'
+  ) as has_jdbc_session,
   exists (select from pg_extension where extname = 'pg_partman') as has_partman,
   (
     select nspname from pg_extension join pg_namespace on pg_namespace.oid = extnamespace

@@ -11,7 +11,12 @@ attribute as (
   select
     attname, atttypid, avg_width, null_frac, correlation,
     avg_width * (1 - null_frac) as bytes,
-    histogram_bounds::text as bounds
+    histogram_bounds::text as bounds,
+    exists (
+      select from pg_attrdef
+      where adrelid = attrelid and adnum = attnum
+        and pg_get_expr(adbin, adrelid) ~* 'now\(\)|_timestamp|localtimestamp'
+    ) as is_set_by_clock
   from source
   join pg_stats on pg_stats.schemaname = source.schemaname and tablename = relname
   join pg_attribute using (attname)
@@ -45,6 +50,26 @@ index (bytes) as (
     from pg_attribute join attribute using (attname)
     where attrelid = indrelid and attnum = any (indkey)
   ) as entry
+),
+-- The rows per day according to each timestamp column's histogram, whose buckets hold equal numbers
+-- of rows. Use its newer half, or its last 24 hours if that is more, so that neither a burst nor
+-- the time of day distorts the estimate. The whole table counts as at least two hours of traffic.
+rate as (
+  select attname as "column", (reltuples * 86400 / greatest(
+    (extract(epoch from times[last]) - extract(epoch from times[first]))
+      * (last - 1) / (last - first),
+    7200
+  ))::bigint as rows_per_day
+  from source, (
+    select * from attribute
+    where atttypid in ('timestamp'::regtype, 'timestamptz'::regtype)
+      and null_frac < 0.1 and bounds !~ 'infinity'
+    -- If the server's clock sets some columns, only those count.
+    order by is_set_by_clock desc fetch first row with ties
+  ) as time_column,
+  cast(bounds as timestamptz[]) as times,
+  cardinality(times) as last,
+  least((last + 1) / 2, width_bucket(times[last] - interval '24 hours', times) + 1) as first
 )
 select
   -- Prefer reltuples: a crash resets n_live_tup, and an analyze after a bulk load can double it.
@@ -61,23 +86,11 @@ select
     from leaf
   )::bigint as row_bytes,
   pg_size_bytes(current_setting('shared_buffers')) as shared_buffers_bytes,
-  -- Estimate the rows per day from a timestamp column's histogram, whose buckets hold equal numbers
-  -- of rows. Use its newer half, or its last 24 hours if that is more, so that neither a burst nor
-  -- the time of day distorts the estimate. The whole table counts as at least two hours of traffic.
+  -- If the columns differ by more than sampling explains, nothing shows which of them is the time
+  -- of the insert.
   (
-    select (reltuples * 86400 / greatest(
-      (extract(epoch from times[last]) - extract(epoch from times[first]))
-        * (last - 1) / (last - first),
-      7200
-    ))::bigint
-    from (
-      select bounds from attribute
-      where atttypid in ('timestamp'::regtype, 'timestamptz'::regtype)
-        and null_frac < 0.1 and bounds !~ 'infinity'
-      order by correlation desc nulls last limit 1
-    ) as time_column,
-    cast(bounds as timestamptz[]) as times,
-    cardinality(times) as last,
-    least((last + 1) / 2, width_bucket(times[last] - interval '24 hours', times) + 1) as first
-  ) as rows_per_day
+    select to_json(rate) from rate
+    where (select max(rows_per_day) <= 1.5 * min(rows_per_day) from rate)
+    order by rows_per_day desc, "column" limit 1
+  ) as rate
 from source

@@ -24,4 +24,5 @@ mod snippets;
 mod support;
 mod terminal;
 mod tls;
+mod toolchains;
 mod tutorial;

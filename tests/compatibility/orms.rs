@@ -1,14 +1,21 @@
 //! The recipes of `docs/orms.md`, copied from the page and run by the drivers in `orms/`.
 //!
-//! A driver claims each argument and reads its row in one transaction. It prints "processed",
+//! A driver claims each argument, and reads its row if it has a model. It prints "processed",
 //! "duplicate" or the SQLSTATE. The event "pending" has NULL as its `processed_at`.
+
+mod go;
+mod java;
+mod test_databases;
 
 use std::{fs, os::unix::fs::symlink};
 
 use tempfile::TempDir;
 use tokio::process::Command;
 
-use crate::support::scenario::Scenario;
+use crate::{
+    support::scenario::Scenario,
+    toolchains::{jdbc_url, path},
+};
 
 const PAGE: &str = include_str!("../../docs/orms.md");
 const DRIVERS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/compatibility/orms");
@@ -16,11 +23,16 @@ const NODE_MODULES: &str = "/var/tmp/inboxd-node-orms/node_modules";
 const PYTHON_PACKAGES: &str = "/var/tmp/inboxd-python-orms";
 const CHECK_VIOLATION: &str = "23514";
 
-/// The first code block in a language after a heading of the page.
-fn recipe(heading: &str, language: &str) -> &'static str {
+/// The code blocks in a language after a heading of the page.
+fn recipes(heading: &str, language: &str) -> Vec<&'static str> {
     let (_, section) = PAGE.split_once(&format!("# {heading}\n")).unwrap();
-    let (_, code) = section.split_once(&format!("```{language}\n")).unwrap();
-    code.split_once("```").unwrap().0
+    let start = format!("```{language}\n");
+    let code = |block: &'static str| block.split_once("```").unwrap().0;
+    section.split(&start).skip(1).map(code).collect()
+}
+
+fn recipe(heading: &str, language: &str) -> &'static str {
+    recipes(heading, language)[0]
 }
 
 /// A user's source folder, and a database with the ordinary table of the page.
@@ -30,7 +42,8 @@ struct Application {
 }
 
 impl Application {
-    /// An application with the drivers and these files, each given as its path and its code.
+    /// An application with the drivers and these files, each given as its path and its code. In a
+    /// driver, the code replaces the comment `RECIPE`.
     async fn with(files: &[(&str, &str)]) -> Self {
         let scenario = Scenario::empty().await;
         for statement in [
@@ -49,7 +62,11 @@ impl Application {
         for (path, code) in files {
             let path = folder.path().join(path);
             fs::create_dir_all(path.parent().unwrap()).unwrap();
-            fs::write(path, code).unwrap();
+            let driver = fs::read_to_string(&path).unwrap_or("// RECIPE".into());
+            let filled = driver
+                .replace("// RECIPE", code)
+                .replace("<!-- RECIPE -->", code);
+            fs::write(path, filled).unwrap();
         }
         Self { scenario, folder }
     }
@@ -61,6 +78,9 @@ impl Application {
             .args(words)
             .current_dir(self.folder.path())
             .env("DATABASE_URL", &self.scenario.app.url)
+            .env("JDBC_DATABASE_URL", jdbc_url(&self.scenario.app))
+            .env("PATH", path())
+            .env("CGO_ENABLED", "0")
             .env("PYTHONPATH", PYTHON_PACKAGES)
             // Prisma would otherwise download its migration engine and check for updates.
             .env("PRISMA_SCHEMA_ENGINE_BINARY", "/bin/true")

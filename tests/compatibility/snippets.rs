@@ -22,7 +22,11 @@ const VALUES: [(&str, &str); 3] = [
 ];
 
 /// What is not run here, and why. Each must occur.
-const NOT_RUN: [(&str, &str); 4] = [
+const NOT_RUN: [(&str, &str); 5] = [
+    (
+        r#"psql --set ON_ERROR_STOP=1 --file schema.sql "$TEST_DATABASE_URL""#,
+        "needs a second database, and is run by adopt/empty_table.rs",
+    ),
     (
         "deploy/quickstart --sample-messages",
         "builds the program and runs `inboxd serve --embedded`, which first_start.rs does",
@@ -187,6 +191,9 @@ async fn database_for(server: &Server, language: &str, snippet: &str) -> Databas
             .run()
             .await
             .success();
+    }
+    if snippet.contains("from backup") {
+        database.execute("create table backup (like inbox)").await;
     }
     database
 }

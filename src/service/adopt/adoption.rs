@@ -13,7 +13,7 @@ use super::{
     report::Readiness,
     step::{check_maintenance, lock_adoptions},
     stored_rows,
-    traffic::Traffic,
+    traffic::{Traffic, Verdict},
     watch::{self, Watch},
 };
 use crate::service::{
@@ -36,7 +36,7 @@ pub(crate) struct Adoption {
     pub(crate) lock_timeout: Duration,
     /// Whether the operator has confirmed that the subscribers of the table are prepared.
     pub(crate) are_subscribers_ready: bool,
-    /// Whether to adopt although statements are in use that will fail afterwards.
+    /// Whether to adopt although statements are in use that can fail afterwards.
     pub(crate) ignores_statements: bool,
     /// Whether to keep further unique keys, although only the partitions can enforce them.
     pub(crate) accepts_differences: bool,
@@ -107,11 +107,8 @@ impl Adoption {
         progress: impl Fn(&str),
         on_converted: impl FnOnce(&AdoptionPlan),
     ) -> Result<()> {
-        lock_adoptions(session).await?;
-        watch::remove_all(session, self.lock_timeout).await?;
-
+        let traffic = self.observe(session, &progress).await?;
         let table = catalog::table(session, &self.name).await?;
-        let traffic = self.watch_consumers(session, &table, &progress).await?;
         if let Some(plan) = self.apply_steps(session, &table, &progress).await? {
             on_converted(&plan);
         }
@@ -132,13 +129,17 @@ impl Adoption {
             .with_inbox(&self.name)
     }
 
-    /// Returns what the watch has seen, or `None` if the table needs no watch.
-    async fn watch_consumers(
+    /// Takes the adoption lock, and watches the consumers. Returns what the watch has seen, or
+    /// `None` if the table needs no watch. Fails if a statement would break.
+    pub(crate) async fn observe(
         &self,
         session: &mut Session,
-        table: &Parent,
         progress: &impl Fn(&str),
     ) -> Result<Option<Traffic>> {
+        lock_adoptions(session).await?;
+        watch::remove_all(session, self.lock_timeout).await?;
+
+        let table = &catalog::table(session, &self.name).await?;
         if !self.must_replace(table) {
             return Ok(None);
         }
@@ -187,9 +188,9 @@ impl Adoption {
         Ok(last_plan)
     }
 
-    /// Waits for an insert into the new inbox. Fails if the watch gave reason to expect one, and
-    /// none succeeds. Any other silence, and an error of the watch itself, is only reported to
-    /// `progress`, because the adoption is complete by then.
+    /// Waits until an insert into the new inbox commits, and fails if the inserts have stopped. A
+    /// doubt, or an error of the watch itself, is only reported to `progress`, because the adoption
+    /// is complete by then.
     async fn confirm_inserts(
         &self,
         session: &mut Session,
@@ -203,34 +204,38 @@ impl Adoption {
         ));
 
         let inbox = catalog::table(session, &self.name).await?;
-        let reason = match self
-            .watch_on(&inbox)
-            .wait_for_insert(session, max_silence)
-            .await
-        {
-            Ok(true) => return Ok(()),
-            Ok(false) if traffic.is_silence_a_failure() => {
-                return Err(self.stopped_inserts_error(&inbox, max_silence));
-            }
-            Ok(false) => {
-                "no insert has succeeded since the conversion, but this may be normal, because \
-                 inserts were already infrequent before the conversion"
-                    .into()
-            }
-            Err(error) => error.to_string(),
+        let watch = self.watch_on(&inbox);
+        let outcome = watch.wait_for_commit(session, max_silence).await;
+        let verdict = match outcome.as_ref().map(|outcome| traffic.judge(*outcome)) {
+            Ok(verdict) => verdict,
+            Err(error) => Verdict::Unconfirmed(error.to_string()),
         };
-        progress(&format!(
-            "  NOT CONFIRMED: {reason}. Check your consumers' logs for errors."
-        ));
-        Ok(())
+        if let Verdict::Unconfirmed(reason) = &verdict {
+            progress(&format!(
+                "  NOT CONFIRMED: {reason}. Check your consumers' logs for errors."
+            ));
+        }
+
+        // Triggers that stay do nothing, and a later command removes them.
+        if outcome.is_ok()
+            && let Err(error) = watch.uninstall(session).await
+        {
+            tracing::warn!("{error}");
+        }
+        match verdict {
+            Verdict::Stopped(evidence) => {
+                Err(self.stopped_inserts_error(&inbox, evidence, max_silence))
+            }
+            Verdict::Confirmed | Verdict::Unconfirmed(_) => Ok(()),
+        }
     }
 
-    fn stopped_inserts_error(&self, inbox: &Parent, silence: Duration) -> Error {
+    fn stopped_inserts_error(&self, inbox: &Parent, evidence: &str, wait: Duration) -> Error {
         let message = format!(
             "{} is now an inbox, but its inserts have stopped: consumers were inserting before \
-             the conversion, and no insert has succeeded in the {} s since then",
+             the conversion, and in the {} s since then, {evidence}",
             self.name,
-            silence.as_secs()
+            wait.as_secs()
         );
 
         let mut hint = String::from("Check your consumers' logs for errors. Then ");
@@ -286,7 +291,7 @@ impl Adoption {
             Some(length) => format!(
                 "Your consumers' statements {checked}. When you adopt the table, inboxd first \
                  observes the statements that the table receives for {} s (--watch). By default, \
-                 the adoption stops if a statement would fail on an inbox{or_if_idle}.",
+                 the adoption stops if a statement can fail on an inbox{or_if_idle}.",
                 length.as_secs()
             ),
             None => format!(

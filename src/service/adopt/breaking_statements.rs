@@ -21,8 +21,18 @@ use crate::service::{
 const SAMPLE_TIME: Duration = Duration::from_secs(3);
 
 /// A cheap pattern that every breaking text matches. It spares most texts the costly patterns.
-pub(super) const SUSPECT: &str = r"(?x) \m(ctid | [xc]m(in|ax) | copy | table)\M
-    | \mconflict \s* (\( | on\M | /\* | --) | (^|[^/(]) \* ($|[^/])";
+pub(super) const SUSPECT: &str = concat!(
+    r"\m(ctid|[xc]m(in|ax)|copy|table|execute)\M",
+    r"|\mconflict\s*(\(|on\M|/\*|--)",
+    r"|(^|[^/(])\*($|[^/])|\*/\*",
+);
+
+/// Matches the parts of an SQL text that are not code.
+pub(super) const COMMENTS_AND_LITERALS: &str = concat!(
+    r"--[^\n]*|/\*(?:[^*]|\*+[^*/])*\*+/",
+    r"|\m[eE]'(?:[^'\\]|\\.)*'|'[^']*'",
+    r"|\$\$(?:[^$]|\$[^$])*\$\$|\$[a-zA-Z_]\w*\$(?:[^$]|\$[^a-zA-Z_])*\$[a-zA-Z_]\w*\$",
+);
 
 /// The watch's row triggers find the last two kinds, and `sql/adopt/breaking_kinds.sql` the others.
 #[derive(
@@ -36,7 +46,7 @@ pub(super) enum BreakingKind {
     Ctid,
     SystemColumn,
     AllColumns,
-    PreparedStar,
+    ReturningStar,
     KeyUpdate,
     PartitionMove,
 }
@@ -88,6 +98,12 @@ impl BreakingKind {
         )
     }
 
+    /// Whether every such statement fails on an inbox. A `*` can be harmless, depending on what
+    /// reads its columns.
+    pub(super) fn is_certain_to_fail(self) -> bool {
+        !matches!(self, Self::AllColumns | Self::ReturningStar)
+    }
+
     fn description(self) -> &'static str {
         match self {
             Self::ConflictTarget => "an insert with a conflict target, such as `on conflict (id)`",
@@ -98,7 +114,7 @@ impl BreakingKind {
                 "a statement that relies on the number of columns, such as `insert … select *` or \
                  `copy` without a column list"
             }
-            Self::PreparedStar => "a prepared statement that returns `*`",
+            Self::ReturningStar => "a write with `returning *`",
             Self::KeyUpdate => "an update that changes the message key",
             Self::PartitionMove => "an update that moves a row to another partition",
         }
@@ -123,11 +139,13 @@ impl BreakingKind {
                  `on conflict do nothing`, a message is new if the insert returns a row"
             }
             Self::AllColumns => {
-                "The new column inbox_day breaks this statement. List the columns explicitly"
+                "The new column inbox_day can break this statement. List the columns explicitly"
             }
-            Self::PreparedStar => {
-                "The new column inbox_day makes this statement fail until it is prepared again, \
-                 which behind PgBouncer requires `RECONNECT`. List the columns explicitly"
+            Self::ReturningStar => {
+                "The result gains the column inbox_day, which breaks prepared statements and code \
+                 that scans every column. A consumer can then lose its messages. List the columns \
+                 explicitly. If you have not written this clause, a driver such as JDBC has added \
+                 it to fetch generated keys: see your recipe in docs/orms.md"
             }
             Self::KeyUpdate | Self::PartitionMove => {
                 "This statement fails on an inbox. Delete the row and insert a new one instead"
@@ -136,22 +154,14 @@ impl BreakingKind {
     }
 }
 
-/// What the query for the kinds of statement is applied to.
-#[derive(Clone, Copy, PartialEq)]
-pub(super) enum Text {
-    Statement,
-    Function,
-}
-
-/// Returns the query that recognises the breaking statements on one table in a text.
-pub(super) fn breaking_kinds_sql(table: &QualifiedName, text: Text) -> Sql {
-    let is_function = text == Text::Function;
+/// The lateral subquery that recognises the breaking statements on one table in `sent.text`.
+pub(super) fn breaking_kinds_sql(table: &QualifiedName) -> Sql {
     sql!(
         sql_file!("adopt/breaking_kinds"),
         schema = table.schema,
         table = table.name,
-        is_function,
-        star_kinds = sql!(sql_file!("adopt/star_kinds"), is_function),
+        COMMENTS_AND_LITERALS,
+        SUSPECT,
     )
 }
 
@@ -167,7 +177,7 @@ impl Search<'_> {
             | BreakingKind::KeyUpdate
             | BreakingKind::PartitionMove => is_guarded,
             // An interrupted adoption may have added the column already.
-            BreakingKind::AllColumns | BreakingKind::PreparedStar => {
+            BreakingKind::AllColumns | BreakingKind::ReturningStar => {
                 is_guarded && self.table.day_column().is_none()
             }
         }
@@ -188,7 +198,9 @@ impl Search<'_> {
             "{}. To adopt the table anyway, add --ignore-statements",
             kind.remedy()
         );
-        Finding::change(cause, remedy)
+        let mut finding = Finding::change(cause, remedy);
+        finding.may_be_harmless = !kind.is_certain_to_fail();
+        finding
     }
 
     /// Finds the functions that contain a breaking statement. The watch would miss one that is
@@ -196,7 +208,7 @@ impl Search<'_> {
     pub(super) async fn find_in_functions(&self, session: &mut Session) -> Result<Vec<Finding>> {
         let query = sql!(
             sql_file!("adopt/breaking_functions"),
-            breaking_kinds = breaking_kinds_sql(&self.table.name, Text::Function),
+            breaking_kinds = breaking_kinds_sql(&self.table.name),
             SUSPECT,
         );
         let functions: Vec<FunctionUse> = session.fetch_value(&Role::Login, query).await?;
@@ -245,21 +257,24 @@ impl Search<'_> {
     ) -> Result<Vec<Calls>> {
         // `offset 0` keeps the subquery apart, so that its cheap filter runs before `kinds`.
         // The filter skips `create` and `explain`, which can contain a statement without running
-        // it, and the statements that name inboxd's own schema or settings.
+        // it, and the statements that name inboxd's own schema or settings. The text of a nested
+        // statement lacks PL/pgSQL's `into`, so its `returning *` is left to the other searches.
         let query = sql!(
             r"select coalesce(json_agg(result), '[]') from (
                 select pg_get_userbyid(userid) as role, kind, sum(calls) as count
                 from (
-                  select userid, calls, query as text, false as has_fixed_result
-                  from {schema}.pg_stat_statements
+                  select userid, calls, query as text,
+                    to_json(entry) ->> 'toplevel' = 'false' as is_nested
+                  from {schema}.pg_stat_statements as entry
                   where dbid = (select oid from pg_database where datname = current_database())
                     and query ~* {SUSPECT} and query !~* '^\s*(create|explain)\M|\minboxd\.'
                   offset 0
                 ) as sent, lateral ({kinds}) as breaking
+                where is_nested is not true or kind <> 'returning_star'
                 group by 1, 2 order by 1, 2
               ) as result",
             schema,
-            kinds = breaking_kinds_sql(&self.table.name, Text::Statement),
+            kinds = breaking_kinds_sql(&self.table.name),
             SUSPECT,
         );
         let mut calls: Vec<Calls> = session.fetch_value(&Role::Login, query).await?;

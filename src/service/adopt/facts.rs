@@ -43,6 +43,8 @@ pub(super) struct Source {
     pub(super) publications: Vec<Identifier>,
     pub(super) memberships: Vec<Membership>,
     pub(super) is_rails: bool,
+    /// Whether a session of the database has the JDBC driver's default `application_name`.
+    pub(super) has_jdbc_session: bool,
     pub(super) has_partman: bool,
     /// The schema of `pg_stat_statements`.
     pub(super) statements_schema: Option<Identifier>,

@@ -150,9 +150,9 @@ impl DiskSpace {
             sizes += " Detached tables need further space until you drop them.";
         }
 
-        let origin = match usage.rows_per_day {
-            Some(_) => "comes from the timestamps that the last `analyze` sampled",
-            None => "is right only if the table now holds the rows of one retention period",
+        let origin = match &usage.rate {
+            Some(rate) => format!("comes from the statistics of the column {}", rate.column),
+            None => "is unknown, unless the table holds the rows of one retention period".into(),
         };
         let assumptions = format!(
             "These estimates assume {} a day, {} bytes for each row including indexes and any \

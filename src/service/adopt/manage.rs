@@ -36,8 +36,13 @@ pub(super) async fn plan(
     let key = key_of_partitioned(adoption, table, key)?;
     // A plan that is ready and has no steps means that the table is an inbox already.
     if table.is_managed() {
+        let change = table
+            .stored_policy()
+            .and_then(|stored| adoption.settings.pending_change(&stored.policy));
+        let consequence = change.map(|change| format!("The stored policy changes: {change}."));
         return Ok(AdoptionPlan {
             key: key.names(),
+            consequences: Vec::from_iter(consequence),
             ..AdoptionPlan::default()
         });
     }

@@ -24,6 +24,7 @@ mod undo;
 mod usage;
 mod warnings;
 mod watch;
+mod watch_objects;
 mod worth;
 
 pub(crate) use self::{

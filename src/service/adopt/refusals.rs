@@ -3,7 +3,6 @@
 use super::{
     facts::{Dependent, DependentKind, Membership, Source},
     report::Finding,
-    watch,
 };
 use crate::service::{
     format,
@@ -124,12 +123,8 @@ fn check_create_privilege(table: &Parent) -> Option<Finding> {
 /// Refuses the triggers and rules that would be defects once the table is an inbox.
 pub(super) fn check_future_defects(table: &Parent, partition_by: PartitionBy) -> Vec<Finding> {
     let mut inbox = table.clone();
-    // Model the future inbox: a new parent without partitions, and without the watch's trigger,
-    // which is removed before the switch.
+    // Model the future inbox: a new parent without partitions.
     inbox.partitions.clear();
-    inbox
-        .triggers
-        .retain(|trigger| trigger.name.0 != watch::NAME);
     inbox.range_column = match partition_by {
         PartitionBy::InboxDay => Some(Identifier(DAY_COLUMN.into())),
         PartitionBy::MessageId => None,

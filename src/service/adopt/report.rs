@@ -38,6 +38,9 @@ pub(super) struct Finding {
     cause: String,
     /// Sentences, without the last full stop.
     remedy: String,
+    /// Whether it is about a `*`, which the operator may know to be harmless.
+    #[serde(skip)]
+    pub(super) may_be_harmless: bool,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, strum::Display)]
@@ -60,6 +63,12 @@ impl Report {
 
     pub(crate) fn is_ready(&self) -> bool {
         self.readiness == Readiness::Ready
+    }
+
+    /// Whether all that stands in the way may be harmless.
+    pub(crate) fn may_be_ready(&self) -> bool {
+        let may_pass = |it: &Finding| it.severity == Severity::Warning || it.may_be_harmless;
+        self.findings.iter().all(may_pass)
     }
 
     /// The findings, after an empty line and a heading. Empty if there are none.
@@ -117,6 +126,7 @@ impl Finding {
             severity,
             cause: cause.into(),
             remedy: remedy.into(),
+            may_be_harmless: false,
         }
     }
 }

@@ -228,6 +228,10 @@ impl Switch<'_> {
         locked.extend(self.replace_table_sql(old));
         locked.extend(catalog_sql(&self.definitions.indexes_and_foreign_keys));
         locked.extend(self.attach_old_table_sql(old));
+        locked.push(sql!(
+            sql_file!("adopt/drop_policies"),
+            table = inbox.name().quoted()
+        ));
         locked.extend(catalog_sql(&self.definitions.properties));
         locked.extend(comments::store_policy_sql(inbox));
         locked.extend(keep_while::compile_sql(

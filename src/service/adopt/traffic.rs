@@ -1,6 +1,8 @@
-//! What a watch has seen of the consumers, and how long a silence after the adoption may then last.
+//! What a watch has seen of the consumers, before the conversion and after it.
 
 use std::{collections::BTreeSet, time::Duration};
+
+use serde::Deserialize;
 
 use super::breaking_statements::BreakingKind;
 use crate::service::{format, inbox::Identifier};
@@ -12,7 +14,7 @@ const USUAL_PAUSE: Duration = Duration::from_secs(5);
 const PAUSE_FACTOR: u32 = 4;
 
 #[derive(Default)]
-pub(super) struct Traffic {
+pub(crate) struct Traffic {
     pub(super) elapsed: Duration,
     pub(super) inserts: i64,
     /// The number of updates and deletes.
@@ -23,6 +25,50 @@ pub(super) struct Traffic {
     longest_pause: Duration,
     /// The statements that would break, with the roles that sent them.
     pub(super) breaking: BTreeSet<(Identifier, BreakingKind)>,
+}
+
+/// What has become of the inserts since the conversion.
+#[derive(Debug, Clone, Copy, PartialEq)]
+pub(super) enum Outcome {
+    Committed,
+    RolledBack,
+    StillOpen,
+    OnlyDuplicates,
+    Silence,
+}
+
+/// Whether the consumers work with the new inbox, and otherwise the evidence.
+pub(super) enum Verdict {
+    Confirmed,
+    Unconfirmed(String),
+    Stopped(&'static str),
+}
+
+/// A result of `pg_xact_status`.
+#[derive(Clone, Copy, PartialEq, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub(super) enum TransactionStatus {
+    Committed,
+    Aborted,
+    #[serde(rename = "in progress")]
+    InProgress,
+}
+
+impl Outcome {
+    /// `inserters` are transactions that were seen to insert a row.
+    pub(super) fn of(insert_statements: i64, inserters: &[TransactionStatus]) -> Self {
+        if inserters.contains(&TransactionStatus::Committed) {
+            Self::Committed
+        } else if inserters.contains(&TransactionStatus::Aborted) {
+            Self::RolledBack
+        } else if !inserters.is_empty() {
+            Self::StillOpen
+        } else if insert_statements > 0 {
+            Self::OnlyDuplicates
+        } else {
+            Self::Silence
+        }
+    }
 }
 
 impl Traffic {
@@ -44,9 +90,33 @@ impl Traffic {
         needed.max(USUAL_PAUSE).min(self.elapsed * 2)
     }
 
+    /// Judges what has followed the conversion, in the light of this traffic before it.
+    pub(super) fn judge(&self, outcome: Outcome) -> Verdict {
+        let doubt = match outcome {
+            Outcome::Committed => return Verdict::Confirmed,
+            Outcome::RolledBack => {
+                return Verdict::Stopped("inserts were rolled back, and none was seen to commit");
+            }
+            Outcome::Silence if self.is_silence_a_failure() => {
+                return Verdict::Stopped("no insert has succeeded");
+            }
+            Outcome::Silence => {
+                "no insert has succeeded since the conversion, but this may be normal, because \
+                 inserts were already infrequent before the conversion"
+            }
+            Outcome::StillOpen => {
+                "the transactions that have inserted since the conversion are still open"
+            }
+            Outcome::OnlyDuplicates => {
+                "the inserts since the conversion have added no row, as happens for duplicates"
+            }
+        };
+        Verdict::Unconfirmed(doubt.into())
+    }
+
     /// Whether a silence of [`Self::max_silence`] shows that the adoption has stopped the inserts.
     /// It does not after a single batch, or after a job that has ended during the watch.
-    pub(super) fn is_silence_a_failure(&self) -> bool {
+    fn is_silence_a_failure(&self) -> bool {
         // With `--ignore-statements`, the watch may have seen inserts that are bound to fail now.
         let has_failing_inserts = self.breaking.iter().any(|(_, kind)| kind.is_insert());
         // A rhythm needs at least two periods within the watch.
@@ -56,10 +126,15 @@ impl Traffic {
         has_failing_inserts || (has_rhythm && !has_ended)
     }
 
-    /// Returns a line such as `after 15 s: 1200 insert statements, 3 update or delete statements`.
+    /// Returns a line of progress. `sql/adopt/watch_statement.sql` says what is not counted.
     pub(super) fn summary(&self) -> String {
+        let remark = if self.inserts + self.others > 0 {
+            " (some harmless ones are left out)"
+        } else {
+            ""
+        };
         format!(
-            "after {} s: {}, {}",
+            "after {} s: {}, {}{remark}",
             self.elapsed.as_secs(),
             format::count(self.inserts, "insert statement"),
             format::count(self.others, "update or delete statement")
@@ -92,6 +167,21 @@ mod tests {
             traffic.record(Duration::from_secs(second), total, 0);
         }
         traffic
+    }
+
+    #[test]
+    fn one_commit_confirms_the_inserts_and_an_open_transaction_hides_no_rollback() {
+        use TransactionStatus::{Aborted, Committed, InProgress};
+
+        for (statements, inserters, expected) in [
+            (3, &[Aborted, InProgress, Committed][..], Outcome::Committed),
+            (2, &[Aborted, InProgress], Outcome::RolledBack),
+            (1, &[InProgress], Outcome::StillOpen),
+            (1, &[], Outcome::OnlyDuplicates),
+            (0, &[], Outcome::Silence),
+        ] {
+            assert_eq!(Outcome::of(statements, inserters), expected);
+        }
     }
 
     #[test]

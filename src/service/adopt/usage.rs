@@ -16,13 +16,20 @@ pub(super) struct Usage {
     pub(super) rows: i64,
     pub(super) is_analyzed: bool,
     pub(super) table_bytes: i64,
-    /// `None` without the statistics of a time column.
-    pub(super) rows_per_day: Option<i64>,
+    /// `None` without the statistics of a time column, or if those of several disagree.
+    pub(super) rate: Option<Rate>,
     /// The size of a row in a new partition, with its index entries. `None` without statistics.
     pub(super) row_bytes: Option<i64>,
     /// The average width of each column that has statistics.
     pub(super) column_bytes: BTreeMap<Identifier, i64>,
     pub(super) shared_buffers_bytes: i64,
+}
+
+/// The inserts according to the statistics of one time column.
+#[derive(Deserialize)]
+pub(super) struct Rate {
+    pub(super) column: Identifier,
+    pub(super) rows_per_day: i64,
 }
 
 impl Usage {
@@ -35,10 +42,11 @@ impl Usage {
         // A column without statistics counts as a UUID.
         let width = |column| self.column_bytes.get(column).copied().unwrap_or(UUID_BYTES);
         Volume {
-            // Without the statistics of a time column, assume that the table holds one retention.
-            per_day: self
-                .rows_per_day
-                .unwrap_or((self.rows as f64 / days) as i64),
+            per_day: match &self.rate {
+                Some(rate) => rate.rows_per_day,
+                // Assume that the table holds the rows of one retention period.
+                None => (self.rows as f64 / days) as i64,
+            },
             retention_days: days.ceil() as i64,
             key_bytes: key.iter().map(width).sum(),
         }

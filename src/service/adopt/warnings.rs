@@ -118,6 +118,7 @@ pub(super) fn check_usage(inbox: &Inbox, source: &Source) -> Vec<Finding> {
     let mut found = Vec::new();
     found.extend(check_updates(source));
     found.extend(check_rails(inbox, source));
+    found.extend(check_jdbc(inbox, source));
     found.extend(check_publications(inbox, source));
     found
 }
@@ -150,6 +151,21 @@ fn check_rails(inbox: &Inbox, source: &Source) -> Option<Finding> {
          empty result even for a new message",
         "In the model, set `self.primary_key` and `self.ignored_columns = [\"inbox_day\"]`. \
          Insert with `create!`, and rescue `RecordNotUnique`. See docs/orms.md",
+    ))
+}
+
+/// Warns of Java code that loses messages. The watch cannot find it, because a safe insert sends
+/// the same SQL.
+fn check_jdbc(inbox: &Inbox, source: &Source) -> Option<Finding> {
+    if !source.has_jdbc_session || inbox.partition_by != PartitionBy::InboxDay {
+        return None;
+    }
+    Some(Finding::warning(
+        "a Java application is connected through JDBC, and common Spring code loses messages after \
+         an adoption",
+        "Give `SimpleJdbcInsert` its `usingColumns`, or every insert fails after the next restart. \
+         Treat only `DuplicateKeyException` as a duplicate. Replace spring-kafka's default error \
+         handler, which skips a record after ten attempts. See docs/orms.md#java",
     ))
 }
 
@@ -190,8 +206,8 @@ pub(super) fn consequences(inbox: &Inbox) -> Vec<String> {
     let mut consequences = vec![expiry_note(inbox)];
     if inbox.partition_by == PartitionBy::InboxDay {
         consequences.push(
-            "The table gains the column inbox_day. Leave that column out of your models and \
-             inserts (see docs/orms.md). A prepared `select *` fails until it is prepared again."
+            "The table gains the column inbox_day. Leave it out of your models and \
+             inserts (see docs/orms.md). Code that reads `select *` can fail."
                 .into(),
         );
     } else if let Some(id) = &inbox.parent.range_column {
@@ -215,8 +231,8 @@ pub(super) fn notes(
     if source.updated_rows > 0 && inbox.policy().keep_while.is_none() {
         notes.push(
             "A row expires with its partition, even if the row was updated recently. If the table \
-             holds unfinished work, protect those rows from removal with a condition, such as \
-             `--keep-while \"done_at is null\"`."
+             holds unfinished work, protect those rows from removal with --keep-while (see \
+             docs/adopting.md#unfinished-work)."
                 .into(),
         );
     }

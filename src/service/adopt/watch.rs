@@ -2,42 +2,38 @@
 //! role has. It runs before an adoption, to find statements that would break, and after it, to
 //! confirm that inserts go on.
 //!
-//! A watch that was left behind is harmless. Its triggers have a deadline, and the next command
-//! that changes anything removes it.
+//! The triggers work only while the command keeps renewing their deadline. A watch that was left
+//! behind therefore does nothing, until the next command that changes anything removes it.
 
-use std::{collections::BTreeMap, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
 
 use serde::Deserialize;
 use strum::VariantArray;
 use tokio::time::{Instant, sleep};
 
 use super::{
-    breaking_statements::{BreakingKind, SUSPECT, Search, Text, breaking_kinds_sql},
+    breaking_statements::{BreakingKind, Search},
     facts::Source,
     report::{Finding, Report},
     step::AdoptionStep,
-    traffic::Traffic,
+    traffic::{Outcome, Traffic},
+    watch_objects::{LEASE_SECONDS, NAME, WatchObjects},
 };
 use crate::service::{
     error::{ErrorKind, Result},
     inbox::{Identifier, Key, Parent, QualifiedName},
     postgres::{
         Database, Role, Session, Sql, advisory_locks, catalog,
-        ddl::{grants, lock_limits::SHORT_LOCK_TIMEOUT},
-        key_sql, sql, sql_file,
+        ddl::lock_limits::SHORT_LOCK_TIMEOUT, sql,
     },
 };
 
-/// The name of the statement trigger and of its function, which is in the table's schema.
-pub(super) const NAME: &str = "inboxd_watch";
-
-// The names of the row triggers, by which `sql/adopt/watch.sql` tells them apart.
-const KEY_TRIGGER: &str = "inboxd_watch_key_update";
-const MOVE_TRIGGER: &str = "inboxd_watch_partition_move";
-
 pub(super) const DEFAULT_LENGTH: Duration = Duration::from_secs(60);
 
-/// A watch ends this long after the first statement that would break, since it cannot succeed.
+/// A watch ends this long after a statement that is certain to fail, since it cannot succeed.
 const TIME_AFTER_FINDING: Duration = Duration::from_secs(3);
 
 /// The longest watch that `--watch` accepts.
@@ -52,9 +48,6 @@ const MIN_LONGER_WATCH_MINUTES: u64 = 10;
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(15);
 
-/// The trigger's deadline is this much later than the end of the watch, to allow for lock retries.
-const DEADLINE_MARGIN: Duration = Duration::from_secs(60);
-
 /// How often to look whether the session of an interrupted adoption has ended.
 const REMOVAL_ATTEMPTS: u32 = 5;
 
@@ -63,21 +56,13 @@ pub(super) struct Watch<'a> {
     pub(super) lock_timeout: Duration,
 }
 
-/// The statements that the watch's triggers fire for.
-#[derive(Clone, Copy)]
-enum Events<'a> {
-    AllChanges {
-        key: Option<&'a Key>,
-        partition_key: Option<&'a Key>,
-    },
-    Inserts,
-}
-
 /// The values of the watch's sequences.
 #[derive(Deserialize)]
 struct Reading {
     inserts: i64,
     others: i64,
+    /// A transaction that has inserted a row. Only the watch after the conversion notes one.
+    inserter: Option<i64>,
     /// The role that last sent each kind of statement.
     roles: BTreeMap<BreakingKind, Option<Identifier>>,
 }
@@ -95,11 +80,10 @@ impl Watch<'_> {
         progress: &impl Fn(&str),
     ) -> Result<Traffic> {
         let partition_key = Key::new(self.table, &source.partition_columns);
-        let events = Events::AllChanges {
-            key,
-            partition_key: partition_key.as_ref(),
-        };
-        self.install(session, events, length).await?;
+        let triggers = self
+            .objects()
+            .observing_triggers_sql(key, partition_key.as_ref());
+        self.install(session, triggers).await?;
         let seconds = length.as_secs();
         progress(&format!(
             "observe the consumers' statements for {seconds} s (--watch)"
@@ -124,25 +108,32 @@ impl Watch<'_> {
         Ok(traffic)
     }
 
-    /// Installs the watch until an insert succeeds. Returns `false` if none does within
-    /// `max_silence`.
-    pub(super) async fn wait_for_insert(
+    /// Watches the new inbox until an insert commits, or for `max_wait`. The caller must then
+    /// call [`Self::uninstall`], which can have to wait for the same open transactions.
+    pub(super) async fn wait_for_commit(
         &self,
         session: &mut Session,
-        max_silence: Duration,
-    ) -> Result<bool> {
-        // A trigger on updates would also fire for the guard's moves.
-        self.install(session, Events::Inserts, max_silence).await?;
+        max_wait: Duration,
+    ) -> Result<Outcome> {
+        let triggers = self.objects().confirming_triggers_sql();
+        self.install(session, triggers).await?;
 
-        let deadline = Instant::now() + max_silence;
-        let mut has_insert = false;
-        while !has_insert && Instant::now() < deadline {
+        let deadline = Instant::now() + max_wait;
+        let mut inserters = BTreeSet::new();
+        let mut outcome = Outcome::Silence;
+        while outcome != Outcome::Committed && Instant::now() < deadline {
             sleep(POLL_INTERVAL).await;
-            has_insert = self.read_sequences(session).await?.inserts > 0;
+            let reading = self.renew_and_read(session).await?;
+            inserters.extend(reading.inserter);
+            let query = sql!(
+                "select array(select pg_xact_status(id::text::xid8)
+                   from unnest(array[{inserters}]::bigint[]) as id)",
+                inserters
+            );
+            let statuses: Vec<_> = session.fetch_value(&Role::Login, query).await?;
+            outcome = Outcome::of(reading.inserts, &statuses);
         }
-
-        self.uninstall(session).await?;
-        Ok(has_insert)
+        Ok(outcome)
     }
 
     /// Reads the watch's sequences until its time is up.
@@ -153,14 +144,18 @@ impl Watch<'_> {
         length: Duration,
         progress: &impl Fn(&str),
     ) -> Result<Traffic> {
-        let start = Instant::now();
+        let lease = Duration::from_secs(LEASE_SECONDS.into());
+        let mut renewed_at = Instant::now();
         let mut end = length;
         let mut next_progress = PROGRESS_INTERVAL;
         let mut traffic = Traffic::default();
         while traffic.elapsed < end {
             sleep(POLL_INTERVAL).await;
-            let reading = self.read_sequences(session).await?;
-            traffic.record(start.elapsed(), reading.inserts, reading.others);
+            let reading = self.renew_and_read(session).await?;
+            // If this process was suspended, the time after the lease has not been observed.
+            let elapsed = traffic.elapsed + renewed_at.elapsed().min(lease);
+            renewed_at = Instant::now();
+            traffic.record(elapsed, reading.inserts, reading.others);
             for (kind, role) in reading.roles {
                 if let Some(role) = role
                     && search.breaks(kind)
@@ -169,8 +164,13 @@ impl Watch<'_> {
                 }
             }
 
-            // The adoption will be refused, so the rest of the watch would only delay that.
-            if !traffic.breaking.is_empty() && !search.is_overridden {
+            // The adoption will be refused, so the rest of the watch would only delay that. After a
+            // `*`, the operator may choose `--ignore-statements`, and must know all that it hides.
+            let is_hopeless = traffic
+                .breaking
+                .iter()
+                .any(|(_, kind)| kind.is_certain_to_fail());
+            if is_hopeless && !search.is_overridden {
                 end = end.min(traffic.elapsed + TIME_AFTER_FINDING);
             }
             if traffic.elapsed >= next_progress && traffic.elapsed < end {
@@ -181,149 +181,57 @@ impl Watch<'_> {
         Ok(traffic)
     }
 
-    /// Installs the triggers. They switch themselves off a little after `length`.
-    async fn install(
-        &self,
-        session: &mut Session,
-        events: Events<'_>,
-        length: Duration,
-    ) -> Result<()> {
-        let deadline = catalog::server_state(session).await?.now + length + DEADLINE_MARGIN;
-        let is_active = sql!("clock_timestamp() < {deadline}", deadline);
-
-        let mut triggers = Vec::new();
-        let events = match events {
-            Events::AllChanges { key, partition_key } => {
-                triggers.extend(self.row_trigger_sql(KEY_TRIGGER, key, &is_active));
-                triggers.extend(self.row_trigger_sql(MOVE_TRIGGER, partition_key, &is_active));
-                sql!("insert or update or delete")
-            }
-            Events::Inserts => sql!("insert"),
-        };
-        triggers.push(sql!(
-            "create or replace trigger inboxd_watch after {events} on {table}
-when ({is_active}) execute function {function}()",
-            events,
-            table = self.table.name,
-            is_active,
-            function = self.function_name(),
-        ));
-
+    /// Creates the triggers with their objects, and starts the first lease.
+    async fn install(&self, session: &mut Session, mut triggers: Vec<Sql>) -> Result<()> {
+        let objects = self.objects();
+        triggers.push(sql!("perform {renew}", renew = objects.renew_sql()));
         let step = AdoptionStep::exclusive(
             "add the temporary trigger that observes statements",
             self.table,
             self.lock_timeout,
-            self.create_objects_sql(),
+            objects.create_sql(),
             triggers,
         );
         step.apply(session, self.table).await
     }
 
-    /// Creates a trigger for the rows whose `key` changes. It is a `before` trigger, because
-    /// `after update` does not fire for a row that changes its partition.
-    fn row_trigger_sql(&self, name: &str, key: Option<&Key>, is_active: &Sql) -> Option<Sql> {
-        let key = key?;
-        Some(sql!(
-            "create or replace trigger {name} before update of {columns} on {table} for each row
-when ({is_active} and record_image_ne(row({old}), row({new}))) execute function {function}()",
-            name = Identifier(name.into()),
-            columns = key.names(),
-            table = self.table.name,
-            is_active,
-            old = key_sql::fields(key, "old"),
-            new = key_sql::fields(key, "new"),
-            function = self.function_name(),
-        ))
-    }
-
-    /// The statements that create the trigger's function, and the sequences in which it counts.
-    fn create_objects_sql(&self) -> Vec<Sql> {
-        let table = &self.table.name;
-        let function = self.function_name();
-        let sequences = self.sequence_names();
-
-        let mut statements = vec![sql!("drop sequence if exists {sequences}", sequences)];
-        for name in &sequences {
-            statements.push(sql!("create sequence {name}", name));
-        }
-        let names: Vec<&QualifiedName> = sequences.iter().collect();
-        statements.push(grants::revoke_all_on_relations_sql(&names));
-
-        statements.push(sql!(
-            sql_file!("adopt/watch"),
-            function,
-            schema = table.schema,
-            breaking_kinds = breaking_kinds_sql(table, Text::Statement),
-            SUSPECT,
-        ));
-        statements.push(grants::revoke_all_on_function_sql(&function));
-        statements
-    }
-
-    /// Reads the two counters, and for each breaking kind the role whose OID its sequence holds.
-    async fn read_sequences(&self, session: &mut Session) -> Result<Reading> {
+    /// Renews the lease, and reads the sequences. That of a breaking kind holds the OID of a role.
+    async fn renew_and_read(&self, session: &mut Session) -> Result<Reading> {
+        let objects = self.objects();
         let mut roles = Vec::new();
         for kind in BreakingKind::VARIANTS {
             let name: &str = kind.into();
-            let oid = self.last_value_sql(name);
+            let oid = objects.last_value_sql(name);
             roles.push(sql!("{name}, pg_get_userbyid({oid}::oid)", name, oid));
         }
 
         let query = sql!(
             "select coalesce({inserts}, 0) as inserts, coalesce({others}, 0) as others,
-               json_build_object({roles}) as roles",
-            inserts = self.last_value_sql("inserts"),
-            others = self.last_value_sql("others"),
+               {inserter} as inserter, json_build_object({roles}) as roles
+             from {renew}",
+            inserts = objects.last_value_sql("inserts"),
+            others = objects.last_value_sql("others"),
+            inserter = objects.last_value_sql("inserter"),
             roles,
+            renew = objects.renew_sql(),
         );
         let owner = Role::owner(&self.table.owner);
         session.fetch_one(&owner, query).await
     }
 
-    /// Removes the triggers, their function and the sequences. `cascade` drops the row triggers.
-    async fn uninstall(&self, session: &mut Session) -> Result<()> {
+    pub(super) async fn uninstall(&self, session: &mut Session) -> Result<()> {
         let table = &self.table.name;
-        let remove = vec![
-            sql!("drop trigger if exists inboxd_watch on {table}", table),
-            sql!(
-                "drop function if exists {name}() cascade",
-                name = self.function_name()
-            ),
-            sql!(
-                "drop sequence if exists {names}",
-                names = self.sequence_names()
-            ),
-        ];
-        let title = format!("remove the temporary trigger inboxd_watch from {table}");
-        let before_lock = Vec::new();
+        let title = format!("remove the temporary trigger {NAME} from {table}");
+        let (before_lock, remove) = (Vec::new(), self.objects().drop_sql());
         let step =
             AdoptionStep::exclusive(title, self.table, self.lock_timeout, before_lock, remove);
         step.apply(session, self.table).await
     }
 
-    fn function_name(&self) -> QualifiedName {
-        self.table.name.sibling(NAME)
-    }
-
-    fn sequence_name(&self, suffix: &str) -> QualifiedName {
-        self.table.name.sibling(format!("{NAME}_{suffix}"))
-    }
-
-    /// The names of all the watch's sequences: one for each breaking kind, and the two counters.
-    fn sequence_names(&self) -> Vec<QualifiedName> {
-        let mut sequences = Vec::new();
-        for kind in BreakingKind::VARIANTS {
-            sequences.push(self.sequence_name(kind.into()));
+    fn objects(&self) -> WatchObjects<'_> {
+        WatchObjects {
+            table: &self.table.name,
         }
-        sequences.push(self.sequence_name("inserts"));
-        sequences.push(self.sequence_name("others"));
-        sequences
-    }
-
-    /// An expression for the value of one of the watch's sequences. It is null until the first use.
-    fn last_value_sql(&self, suffix: &str) -> Sql {
-        let sequence = self.sequence_name(suffix).quoted();
-        sql!("pg_sequence_last_value({sequence})", sequence)
     }
 }
 

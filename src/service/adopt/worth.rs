@@ -36,6 +36,12 @@ pub(crate) enum Recommendation {
                      repeat the dry run."
     )]
     Unknown,
+    #[serde(rename = "unknown")]
+    #[strum(
+        to_string = "none, because the table's daily rate is unknown. Consider inboxd from a \
+                     million rows a day."
+    )]
+    UnknownRate,
 }
 
 #[derive(Serialize)]
@@ -66,7 +72,9 @@ fn recommend(usage: &Usage, volume: Volume, partition_by: PartitionBy) -> Worth 
         format::count(volume.retention_days, "day"),
     );
 
-    if volume.per_day >= MANY_ROWS_PER_DAY || volume.retained_messages() >= MANY_ROWS {
+    let is_large =
+        |per_day| per_day >= MANY_ROWS_PER_DAY || per_day * volume.retention_days >= MANY_ROWS;
+    if is_large(volume.per_day) {
         let mut reasons = vec![size];
         let mut recommendation = Recommendation::Yes;
         // A UUIDv7 inbox has no filter, and its ids use only the newest pages of the index.
@@ -79,6 +87,12 @@ fn recommend(usage: &Usage, volume: Volume, partition_by: PartitionBy) -> Worth 
         Worth {
             recommendation,
             reasons,
+        }
+    } else if usage.is_analyzed && usage.rate.is_none() && is_large(usage.rows) {
+        // A cleanup job may keep the rows of only one day.
+        Worth {
+            recommendation: Recommendation::UnknownRate,
+            reasons: Vec::new(),
         }
     } else if usage.is_analyzed || usage.table_bytes < SMALL_TABLE_BYTES {
         let advice = "An ordinary table with a nightly DELETE is simpler, and its inserts are \
@@ -137,7 +151,10 @@ mod tests {
     use std::{collections::BTreeMap, time::Duration};
 
     use super::*;
-    use crate::service::adopt::memory::UUID_BYTES;
+    use crate::service::{
+        adopt::{memory::UUID_BYTES, usage::Rate},
+        inbox::Identifier,
+    };
 
     const GIGABYTE: i64 = 1_000_000_000;
 
@@ -147,7 +164,10 @@ mod tests {
             rows,
             is_analyzed: true,
             table_bytes: 4 * GIGABYTE,
-            rows_per_day,
+            rate: rows_per_day.map(|rows_per_day| Rate {
+                column: Identifier("received_at".into()),
+                rows_per_day,
+            }),
             row_bytes: None,
             column_bytes: BTreeMap::new(),
             shared_buffers_bytes: 100 * GIGABYTE,
@@ -162,7 +182,8 @@ mod tests {
             (1_000_000, Some(1_000_000), 7, true, Recommendation::Yes),
             (1_000_000, Some(200_000), 50, true, Recommendation::Yes),
             (7_000_000, None, 7, true, Recommendation::Yes),
-            (7_000_000, None, 30, true, Recommendation::No),
+            (7_000_000, None, 30, true, Recommendation::UnknownRate),
+            (300_000, None, 30, true, Recommendation::No),
             (0, None, 7, false, Recommendation::Unknown),
         ] {
             let usage = Usage {

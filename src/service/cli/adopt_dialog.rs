@@ -29,8 +29,14 @@ pub(super) async fn dry_run(context: &Context, options: &Adopt) -> Result<Output
     let mut session = context.database.connect().await?;
     let (mut output, is_ready) = if options.undo {
         let undo = prepare_undo(context, options).await?;
-        let report = undo.assess(&mut session).await?;
-        let text = explain_undo(&undo.name, &report);
+        let mut report = undo.assess(&mut session).await?;
+        let text = match undo.explain_ordinary_table(&mut session).await? {
+            Some(note) if report.is_ready() => {
+                report.notes.push(note.clone());
+                note
+            }
+            _ => explain_undo(&undo.name, &report),
+        };
         (Output::new(&report, text)?, report.is_ready())
     } else {
         let adoption = prepare_adoption(context, options).await?;
@@ -45,15 +51,31 @@ pub(super) async fn dry_run(context: &Context, options: &Adopt) -> Result<Output
     Ok(output)
 }
 
-/// Adopts the table. A run must follow, which creates its next days.
+/// Adopts the table, and returns the plan with which it began. A run must follow, which creates its
+/// next days.
 ///
 /// An adoption can need several attempts. So it explains its changes only before it asks for
 /// confirmation, or else once it has converted the table.
-pub(super) async fn ask_and_adopt(context: &Context, options: &Adopt) -> Result<Adoption> {
+pub(super) async fn ask_and_adopt(
+    context: &Context,
+    options: &Adopt,
+) -> Result<(Adoption, AdoptionPlan)> {
     let adoption = prepare_adoption(context, options).await?;
     let plan = plan_adoption(&adoption).await?;
     let answer = readiness_text(&adoption, &plan) + "\n" + &plan.report.findings_text();
-    ensure!(plan.report.is_ready(), "{}", answer.trim_end());
+    if !plan.report.is_ready() {
+        // The operator may accept a `*` with --ignore-statements, and must know all that it hides.
+        if plan.is_watched && plan.report.may_be_ready() {
+            print_note(&answer);
+            if !options.yes {
+                confirm("Observe the consumers, to find any further statements?".into()).await?;
+            }
+            let mut session = context.database.connect().await?;
+            adoption.observe(&mut session, &print_progress).await?;
+            bail!("{} was not adopted, for the reasons above", adoption.name);
+        }
+        bail!("{}", answer.trim_end());
+    }
 
     if options.yes || plan.is_done() {
         // Without a watch, nothing else warns of a conflict target.
@@ -79,7 +101,7 @@ pub(super) async fn ask_and_adopt(context: &Context, options: &Adopt) -> Result<
     };
     let work = adoption.apply(&mut session, print_progress, explain);
     with_step_progress(context, pid, work).await?;
-    Ok(adoption)
+    Ok((adoption, plan))
 }
 
 /// Plans in a session of its own, so that none stays open while the operator decides.
@@ -91,14 +113,16 @@ async fn plan_adoption(adoption: &Adoption) -> Result<AdoptionPlan> {
 /// The last lines of a successful adoption.
 pub(super) fn next_steps(adoption: &Adoption, snapshot: &Snapshot) -> String {
     let mut text = String::new();
-    // A UUIDv7 inbox keeps its real key, so it has no undo.
-    let has_undo = snapshot
+    // A UUIDv7 inbox keeps its key and its columns, so it needs neither a restart nor an undo.
+    let is_guarded = snapshot
         .inboxes
         .iter()
         .any(|inbox| inbox.partition_by == PartitionBy::InboxDay);
-    if has_undo {
+    if is_guarded {
         text += &format!(
-            "To convert the inbox back to an ordinary table, run {}.\n",
+            "Now restart one consumer and check that it commits a new message, because some \
+             libraries read the table's definition only when they start.\n\
+             To convert the inbox back to an ordinary table, run {}.\n",
             adoption.undo_command()
         );
     }

@@ -1,7 +1,7 @@
 //! The exit codes. `inboxd status` follows the convention of Nagios monitoring plugins.
 
 use crate::service::{
-    health::{Snapshot, Status},
+    health::{ProblemKind, Snapshot, Status},
     inbox::Day,
     plan::{Action, Phase, Step},
     postgres::RunRecord,
@@ -29,8 +29,20 @@ pub(super) fn of_status(status: Status) -> u8 {
 /// `inboxd run` fails if a policy was not stored, the health status is failing, or an inbox lacks a
 /// partition for today or tomorrow.
 pub(super) fn of_run(run: &RunRecord, snapshot: &Snapshot) -> u8 {
-    let has_unstored_policy = failed_steps(run).any(|step| step.action == Action::StorePolicy);
-    if has_unstored_policy || snapshot.status == Status::Failing || lacks_tomorrow(snapshot) {
+    if snapshot.status == Status::Failing || is_incomplete(run, snapshot) {
+        ERROR
+    } else {
+        SUCCESS
+    }
+}
+
+/// `inboxd adopt` fails like `inboxd run`, but only shows a loss of messages. A test suite repeats
+/// the command after it has truncated the table.
+pub(super) fn of_adoption(run: &RunRecord, snapshot: &Snapshot) -> u8 {
+    let is_failing = snapshot.problems.iter().any(|problem| {
+        problem.severity == Status::Failing && problem.kind != ProblemKind::LostPartition
+    });
+    if is_failing || is_incomplete(run, snapshot) {
         ERROR
     } else {
         SUCCESS
@@ -50,6 +62,11 @@ pub(super) fn of_repair(run: &RunRecord, snapshot: &Snapshot) -> u8 {
     } else {
         SUCCESS
     }
+}
+
+fn is_incomplete(run: &RunRecord, snapshot: &Snapshot) -> bool {
+    let has_unstored_policy = failed_steps(run).any(|step| step.action == Action::StorePolicy);
+    has_unstored_policy || lacks_tomorrow(snapshot)
 }
 
 /// The steps that have an error. That includes a removal that `keep_while` has prevented.

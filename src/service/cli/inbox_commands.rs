@@ -154,6 +154,15 @@ async fn show_status(context: &Context) -> Result<Output> {
 async fn show_history(context: &Context, limit: u32) -> Result<Output> {
     let before_id = None;
     let events = history::events(context, before_id, limit).await?;
+    // A former inbox still has its history, and a new one may have none.
+    if let Some(name) = &context.scope.only
+        && !events.iter().any(|event| event.inboxes.contains(name))
+    {
+        let observation = context
+            .observe(&mut context.database.connect().await?)
+            .await?;
+        observation.require_inbox(&context.scope)?;
+    }
     Output::new(&events, texts::history(&events, terminal_width()))
 }
 
@@ -315,14 +324,19 @@ async fn show_adoption(
 }
 
 async fn adopt_and_run(context: &Context, options: &Adopt) -> Result<Output> {
-    let adoption = adopt_dialog::ask_and_adopt(context, options).await?;
+    let (adoption, plan) = adopt_dialog::ask_and_adopt(context, options).await?;
     let context = context.clone().limited_to(Some(adoption.name.clone()));
     let FinishedRun { record, session } = run::run(&context).await?;
     let snapshot = check_and_record(&context, session).await;
 
-    let mut text = texts::run_in_brief(&record, &snapshot);
+    let mut text = String::new();
+    // For a table that was an inbox already, only the run has changed anything.
+    if plan.is_done() {
+        text.extend(plan.consequences.iter().map(|line| format!("{line}\n")));
+    }
+    text += &texts::run_in_brief(&record, &snapshot);
     text += &adopt_dialog::next_steps(&adoption, &snapshot);
-    let exit_code = exit_code::of_run(&record, &snapshot);
+    let exit_code = exit_code::of_adoption(&record, &snapshot);
     run_output(&record, &snapshot, text, exit_code)
 }
 

@@ -13,7 +13,6 @@ use crate::service::{
     health::{InboxView, Problem, Snapshot, Status},
     inbox::{Day, Inbox, PartitionBy, QualifiedName},
     inspect,
-    plan::changes_policy,
     postgres::{
         Event, RunRecord, StepRecord,
         ddl::default_table::{NO_CONFLICT_TARGET, example_insert_sql},
@@ -158,12 +157,10 @@ pub(super) fn run(run: &RunRecord, snapshot: &Snapshot) -> String {
     steps + &health_after_run(snapshot)
 }
 
-/// Like [`run`], but lists only the steps that have changed the policy or have failed, or whose
-/// day `keep_while` has kept.
+/// Like [`run`], but lists only the steps that have failed, or whose day `keep_while` has kept.
 pub(super) fn run_in_brief(run: &RunRecord, snapshot: &Snapshot) -> String {
-    let is_notable =
-        |record: &&StepRecord| changes_policy(&record.step) || record.error().is_some();
-    let steps: String = run.steps.iter().filter(is_notable).map(step_line).collect();
+    let failed = run.steps.iter().filter(|record| record.error().is_some());
+    let steps: String = failed.map(step_line).collect();
     steps + &health_after_run(snapshot)
 }
 

@@ -352,7 +352,9 @@ fn users_triggers(table: &Parent, matches: impl Fn(&Trigger) -> bool) -> Option<
 
 /// Whether inboxd has created the trigger, even if somebody has renamed it since.
 fn is_our_trigger(table: &Parent, trigger: &Trigger) -> bool {
-    trigger.has_our_name() || table.renamed_triggers().any(|renamed| renamed == trigger)
+    trigger.has_our_name()
+        || trigger.is_of_watch()
+        || table.renamed_triggers().any(|renamed| renamed == trigger)
 }
 
 fn can_change_rows(trigger: &Trigger) -> bool {

@@ -20,6 +20,6 @@ pub(crate) use self::{
     expire::{removal_at, removed_until},
     forecast::{MAX_FORECAST_DAYS, forecast, forecast_removals},
     overdue::{expiry_after_hold, expiry_after_run, overdue_at},
-    rules::{changes_policy, plan, store_policy},
+    rules::{plan, store_policy},
     step::{Action, Conditions, Phase, Step, Target},
 };

@@ -5,10 +5,6 @@ use super::{
 };
 use crate::service::inbox::{GuardState, Inbox, Stage};
 
-const RECORD_LOGINS: &str = "record the login role of each consumer role";
-const RECORD_REMOVALS: &str =
-    "record which partitions were removed, so that they are not created again";
-
 /// Decides what a run does with one inbox, by these rules.
 ///
 /// 1. Intact functions of an older revision are replaced. The bookkeeping in the stored policy is
@@ -123,8 +119,12 @@ pub(crate) fn store_policy(inbox: &Inbox) -> Option<Step> {
         Some(old) if old.key != inbox.stored.key => {
             "a column of the message key was renamed".into()
         }
-        Some(old) if old.logins != inbox.stored.logins => RECORD_LOGINS.into(),
-        Some(old) if old.removed_until != inbox.stored.removed_until => RECORD_REMOVALS.into(),
+        Some(old) if old.logins != inbox.stored.logins => {
+            "record the login role of each consumer role".into()
+        }
+        Some(old) if old.removed_until != inbox.stored.removed_until => {
+            "record which partitions were removed, so that they are not created again".into()
+        }
         Some(old) if old.version != inbox.stored.version => {
             "the policy was stored by an earlier version of inboxd".into()
         }
@@ -137,12 +137,6 @@ pub(crate) fn store_policy(inbox: &Inbox) -> Option<Step> {
         Action::StorePolicy,
         reason,
     ))
-}
-
-/// Whether a step stores the policy for a reason other than inboxd's own bookkeeping.
-pub(crate) fn changes_policy(step: &Step) -> bool {
-    let is_bookkeeping = [RECORD_LOGINS, RECORD_REMOVALS].contains(&step.reason.as_str());
-    step.action == Action::StorePolicy && !is_bookkeeping
 }
 
 /// Plans to re-attach the partitions that were detached but are still needed.

@@ -1,6 +1,7 @@
 //! The refusals and warnings that come before `inboxd adopt` changes anything.
 
 use super::*;
+use crate::support::{Database, scenario::attempt_on};
 
 /// The rest of `create table t`, and a part of the reason for its refusal.
 const REFUSALS: &[(&str, &str)] = &[
@@ -292,4 +293,53 @@ async fn the_dry_run_foresees_the_verdict_on_a_lock_table_that_is_too_small() {
     assert_eq!(scenario.problems().await, [""; 0]);
     scenario.ok(&["policy", "--retention=56d"]).await;
     assert_eq!(scenario.problems().await, [format!("inbox: {summary}")]);
+}
+
+#[tokio::test]
+async fn a_jdbc_session_is_a_warning_in_the_dry_run_and_in_the_adoption() {
+    let scenario = table_with_a_message().await;
+    let warns = async |flags: &[&str]| {
+        let output = scenario.ok(&[&["adopt"], flags].concat()).await;
+        (output.stdout + &output.stderr).contains("SimpleJdbcInsert")
+    };
+    let connect = "set application_name = 'PostgreSQL JDBC Driver'";
+    scenario.admin.execute("create database other").await;
+    let mut elsewhere = Database::on_port(scenario.server.port, "other")
+        .connect()
+        .await;
+    attempt_on(&mut elsewhere, connect).await.unwrap();
+    assert!(!warns(&["--dry-run"]).await);
+
+    let mut session = scenario.admin.connect().await;
+    attempt_on(&mut session, connect).await.unwrap();
+    assert!(warns(&["--dry-run"]).await);
+    assert!(!warns(&["--dry-run", "--partition-by=message_id"]).await);
+    assert!(warns(&["--yes"]).await);
+}
+
+#[tokio::test]
+async fn a_dry_run_says_what_would_happen_to_a_table_in_any_state() {
+    let scenario = table_with_a_message().await;
+    let dry_run = async |flag| scenario.ok(&["adopt", "--dry-run", flag]).await.stdout;
+    assert!(dry_run("--undo").await.contains("no adoption to undo"));
+
+    begin_adoption(&scenario).await;
+    assert!(
+        dry_run("--undo")
+            .await
+            .contains("remove the column inbox_day")
+    );
+
+    scenario.ok(&["adopt", "--yes"]).await;
+    assert!(
+        dry_run("--undo")
+            .await
+            .contains("ready to be converted back")
+    );
+    assert!(
+        dry_run("--retention=2d")
+            .await
+            .contains("from 7 days to 2 days")
+    );
+    assert!(!dry_run("--retention=7d").await.contains("changes"));
 }

@@ -73,3 +73,42 @@ async fn a_table_that_is_emptied_during_its_adoption_keeps_its_day() {
         "inbox_adopted"
     );
 }
+
+#[tokio::test]
+async fn an_adoption_that_is_repeated_after_a_truncate_succeeds_and_shows_the_loss() {
+    let scenario = Scenario::empty().await;
+    scenario.app.execute(TABLE).await;
+    let adopt = ["adopt", "--yes", "--ahead=1"];
+    scenario.ok(&adopt).await;
+    assert_eq!(scenario.deliver(1).await, Ok(1));
+
+    scenario.app.execute("truncate inbox").await;
+    let text = scenario.ok(&adopt).await.stdout;
+    assert!(text.contains("are gone"), "{text}");
+    assert_eq!(scenario.inboxd(&["run"]).run().await.code, Some(1));
+
+    let other_problem = "create rule skip as on insert to inbox do instead nothing";
+    scenario.app.execute(other_problem).await;
+    assert_eq!(scenario.inboxd(&adopt).run().await.code, Some(1));
+}
+
+#[tokio::test]
+#[ignore = "slow"]
+async fn a_test_database_from_a_dump_detects_duplicates_400_days_later_without_inboxd() {
+    let page = include_str!("../../../docs/adopting.md");
+    let (_, recipe) = page.split_once("```sh\npg_dump").unwrap();
+    let recipe = format!("pg_dump{}", recipe.split_once("```").unwrap().0);
+
+    let (scenario, tests) = (table_with_a_message().await, Scenario::empty().await);
+    scenario.ok(&["adopt", "--yes"]).await;
+    scenario.live_days(3).await;
+    let variables = [("TEST_DATABASE_URL", tests.admin.url.as_str())];
+    crate::support::succeeded(scenario.shell(&recipe, &variables).await);
+
+    for (message, days) in [(1, 3), (2, 400)] {
+        tests.skip_days(days);
+        assert_eq!(attempt(&tests.admin, &insert(message)).await, Ok(1));
+        assert_eq!(attempt(&tests.admin, &insert(message)).await, Ok(0));
+        assert_eq!(attempt(&tests.admin, &insert(1)).await, Ok(0));
+    }
+}

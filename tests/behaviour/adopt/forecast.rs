@@ -142,3 +142,38 @@ async fn a_bulk_load_counts_as_part_of_a_whole_day() {
     let rows = plan["forecast"]["disk"]["rows_per_day"].as_i64().unwrap();
     assert!((1_500..2_100).contains(&rows), "{rows}");
 }
+
+#[tokio::test]
+async fn with_two_time_columns_the_rate_is_right_or_unknown() {
+    let scenario = Scenario::empty().await;
+    // Only `ordered_at` follows the order of the rows, as after a cleanup job has made room.
+    let table = "create table inbox (id int primary key, at timestamptz, ordered_at timestamptz);
+        insert into inbox
+        select n, now() - n * 7919 % 10000 * interval '2 days' / 10000,
+            now() - (10000 - n) * interval '15 min'
+        from generate_series(1, 10000) as n;
+        analyze inbox";
+    scenario.app.execute(table).await;
+    let dry_run = ["adopt", "--dry-run", "--json"];
+
+    for (change, origin, rates) in [
+        ("", "rate is unknown", 1_428..1_429),
+        (
+            "alter table inbox alter at set default now()",
+            "the column at.",
+            4_500..5_500,
+        ),
+        (
+            "alter table inbox alter at drop default;
+             update inbox set ordered_at = at - interval '1 min'; analyze inbox",
+            "the statistics of the column",
+            4_500..5_500,
+        ),
+    ] {
+        scenario.app.execute(change).await;
+        let forecast = scenario.ok(&dry_run).await.json()["forecast"].take();
+        let rows = forecast["disk"]["rows_per_day"].as_i64().unwrap();
+        assert!(rates.contains(&rows), "{forecast}");
+        assert!(forecast.to_string().contains(origin), "{forecast}");
+    }
+}

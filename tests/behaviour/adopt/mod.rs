@@ -123,6 +123,28 @@ async fn grants_checks_keys_policies_and_sequences_follow_to_the_new_days() {
 }
 
 #[tokio::test]
+async fn an_event_trigger_adds_no_policy_to_the_inbox() {
+    let scenario = rich_table().await;
+    let open_new_tables = "create function open_up() returns event_trigger language plpgsql as $$
+        declare name text;
+        begin
+            for name in select distinct object_identity from pg_event_trigger_ddl_commands()
+                where command_tag = 'CREATE TABLE' and schema_name = 'public'
+            loop
+                execute format('create policy open on %s using (true)', name);
+            end loop;
+        end $$;
+        create event trigger open_up on ddl_command_end when tag in ('CREATE TABLE')
+        execute function open_up()";
+    scenario.admin.execute(open_new_tables).await;
+    let adopt = ["adopt", "--yes", "--subscribers-ready", "--key=message_id"];
+    scenario.ok(&adopt).await;
+
+    let policies = "select string_agg(policyname, ' ') from pg_policies where tablename = 'inbox'";
+    assert_eq!(scenario.app.value::<String>(policies).await, "known");
+}
+
+#[tokio::test]
 #[ignore = "slow"]
 async fn a_repeated_adoption_prints_its_change_of_the_policy() {
     let scenario = table_with_a_message().await;

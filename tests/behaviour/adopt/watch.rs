@@ -2,11 +2,12 @@
 
 use std::time::Duration;
 
+use chrono::TimeDelta;
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 
 use super::*;
-use crate::support::{Database, Output, Server, eventually, scenario::attempt_on};
+use crate::support::{Database, Output, Server, Service, eventually, scenario::attempt_on};
 
 const SECRET: &str = "top secret";
 const INSERT: &str =
@@ -73,6 +74,15 @@ async fn adopt(scenario: &Scenario, flags: &[&str]) -> Output {
         .without_test_defaults()
         .run()
         .await
+}
+
+/// An adoption whose observation period has begun, and will not end by itself.
+async fn start_watch(scenario: &Scenario, flags: &[&str]) -> Service {
+    let arguments = [&["adopt", "--yes", "--watch=10m"], flags].concat();
+    let program = scenario.inboxd(&arguments).start();
+    let is_observing = async || program.log().contains("inboxd: observe").then_some(());
+    eventually("the watch", is_observing).await;
+    program
 }
 
 async fn is_watched(database: &Database) -> bool {
@@ -142,7 +152,7 @@ async fn statements_that_pg_stat_statements_remembers_count_only_while_they_are_
 }
 
 #[tokio::test]
-async fn a_watch_that_was_killed_knows_each_statement_harms_none_and_is_removed() {
+async fn the_watch_knows_each_statement_harms_none_and_is_removed_by_a_run() {
     let scenario = shared_table(Server::start(&[("max_prepared_transactions", "1")])).await;
     let others = "create table work (id int primary key); create table inbox2 (id int primary key);
         create sequence numbers start 900;
@@ -150,28 +160,64 @@ async fn a_watch_that_was_killed_knows_each_statement_harms_none_and_is_removed(
             'insert into inbox values (gen_random_uuid()) on conflict (message_id) do nothing'";
     scenario.app.execute(others).await;
     let before = scenario.admin.schema(&[]).await;
-    let adopt = ["adopt", "--yes", "--watch=10m", "--ignore-statements"];
-    let mut program = scenario.inboxd(&adopt).start();
-    eventually("the watch", async || {
-        is_watched(&scenario.admin).await.then_some(())
-    })
-    .await;
+    let mut program = start_watch(&scenario, &["--ignore-statements"]).await;
     // Another command leaves the watch of a running adoption alone.
     scenario.inboxd(&["run"]).run().await;
+    // The lease must not depend on how often a busy machine lets the program run.
     program.process.kill().await.unwrap();
+    scenario.admin.wait_for_end_of_inboxd().await;
+    let renew = "select setval('inboxd_watch_deadline', 1e12::bigint)";
+    scenario.app.execute(renew).await;
 
     let other_table = "insert into work select 1 from new on conflict (id) do update set id = 1";
+    let with_other_table =
+        format!("with new as ({INSERT} on conflict do nothing returning 1) {other_table};");
+    let many_rows = ", (gen_random_uuid(), '*')".repeat(500);
+    let many_inserts = format!("{INSERT};").repeat(100);
     for (statement, kind) in [
+        (with_other_table.repeat(50), ""),
+        (with_other_table.repeat(53), ""),
+        (
+            format!(
+                "with new as ({INSERT}{many_rows}) insert into work select 1 where 1 in (1{})
+                 on conflict (id) do update set id = 1",
+                ", 1".repeat(3_000)
+            ),
+            "",
+        ),
+        (
+            format!("{many_inserts} {INSERT} on conflict (message_id) do nothing; {many_inserts}"),
+            "conflict_target",
+        ),
+        (format!("{many_inserts} {UPSERT}"), "upsert"),
+        (
+            format!("{INSERT} returning */*driver='pgx'*/"),
+            "returning_star",
+        ),
+        (
+            format!(
+                "do $$ declare new record; begin
+                    for new in {INSERT} returning topic loop end loop;
+                    for new in {INSERT} on conflict (message_id) do nothing returning topic
+                    loop end loop;
+                end $$"
+            ),
+            "conflict_target",
+        ),
+        (
+            format!("set standard_conforming_strings = off; {INSERT} returning *"),
+            "returning_star",
+        ),
+        (
+            format!("/* it's */ {INSERT} returning * -- isn't it"),
+            "returning_star",
+        ),
         (
             format!("{INSERT} on conflict do nothing -- on conflict (id)"),
             "",
         ),
         (
             INSERT.replace(SECRET, "on conflict (id); delete from inbox where ctid"),
-            "",
-        ),
-        (
-            format!("with new as ({INSERT} on conflict do nothing returning 1) {other_table}"),
             "",
         ),
         (
@@ -240,6 +286,30 @@ async fn a_watch_that_was_killed_knows_each_statement_harms_none_and_is_removed(
             scenario.app.execute("commit prepared 'x'").await;
         }
     }
+
+    // One session repeats an insert until it is passed over, and then sends a rare statement.
+    let mut session = scenario.app.connect().await;
+    let count = "select last_value from inboxd_watch_inserts";
+    for (rare, kind) in [
+        (format!("{INSERT} returning *"), "returning_star"),
+        (UPSERT.into(), "upsert"),
+    ] {
+        eventually("an insert that is passed over", async || {
+            let counted: i64 = scenario.app.value(count).await;
+            scenario
+                .app
+                .execute(&format!("select setval('inboxd_watch_{kind}', 1)"))
+                .await;
+            for statement in [INSERT, &rare, INSERT, INSERT] {
+                attempt_on(&mut session, statement).await.unwrap();
+            }
+            let is_seen = format!("select last_value > 1 from inboxd_watch_{kind}");
+            assert!(scenario.app.value::<bool>(&is_seen).await, "{rare}");
+            (scenario.app.value::<i64>(count).await < counted + 4).then_some(())
+        })
+        .await;
+    }
+
     let last = format!("select nextval('numbers'); {INSERT}; select 1 / (lastval() = 900)::int");
     scenario.app.execute(&last).await;
     scenario
@@ -247,29 +317,73 @@ async fn a_watch_that_was_killed_knows_each_statement_harms_none_and_is_removed(
         .execute("drop sequence inboxd_watch_inserts")
         .await;
     assert_eq!(scenario.deliver(1).await, Ok(1));
-    scenario.skip_days(1);
-    let count = "select last_value from inboxd_watch_others";
-    let counted: i64 = scenario.app.value(count).await;
-    scenario.app.execute("delete from inbox").await;
-    assert_eq!(
-        scenario.app.value::<i64>(count).await,
-        counted,
-        "it has stopped by itself"
-    );
 
-    scenario.admin.wait_for_end_of_inboxd().await;
     scenario.inboxd(&["run"]).run().await;
     assert_eq!(scenario.admin.schema(&[]).await, before);
 }
 
 #[tokio::test]
+async fn a_watch_ends_when_its_command_is_killed_and_an_undo_removes_its_triggers() {
+    let scenario = shared_table(Server::start(&[])).await;
+    let before = scenario.admin.schema(&[]).await;
+    let mut program = start_watch(&scenario, &[]).await;
+    let consumer = scenario.admin.as_role("orders");
+    let is_counted = async || {
+        let count = "select coalesce(pg_sequence_last_value('inboxd_watch_inserts'), 0)";
+        let counted: i64 = scenario.app.value(count).await;
+        consumer.execute(INSERT).await;
+        scenario.app.value::<i64>(count).await > counted
+    };
+    eventually("a count", async || is_counted().await.then_some(())).await;
+
+    program.process.kill().await.unwrap();
+    scenario.admin.wait_for_end_of_inboxd().await;
+    scenario.server.clock.step(TimeDelta::seconds(4));
+    assert!(!is_counted().await);
+
+    let change = "alter table inbox alter message_id type text";
+    let error = scenario.app.psql(change).await.unwrap_err();
+    assert!(error.contains("inboxd_watch_key_update"), "{error}");
+    let dry_run = scenario.ok(&["adopt", "--undo", "--dry-run"]).await.stdout;
+    assert!(
+        dry_run.contains("remove the temporary triggers"),
+        "{dry_run}"
+    );
+    scenario.ok(&["adopt", "--undo"]).await;
+    assert_eq!(scenario.admin.schema(&[]).await, before);
+}
+
+#[tokio::test]
+#[ignore = "slow"]
+async fn a_star_stops_the_adoption_only_after_a_rare_upsert_has_had_time_to_show() {
+    let scenario = shared_table(Server::start(&[])).await;
+    let function = "create function claim() returns void language sql
+        as 'insert into inbox values (gen_random_uuid()) returning *'";
+    scenario.app.execute(function).await;
+    let mut program = start_watch(&scenario, &[]).await;
+    let consumer = scenario.admin.as_role("orders");
+
+    consumer.execute(&format!("{INSERT} returning *")).await;
+    let has_gone_on = async || program.log().contains("after 15 s").then_some(());
+    eventually("a line of progress", has_gone_on).await;
+    consumer.execute(UPSERT).await;
+
+    assert_eq!(program.ended().await.code(), Some(1));
+    let log = program.log();
+    for text in [
+        "claim() contains",
+        "sends a write with `returning *`",
+        "JDBC",
+        "sends an upsert",
+    ] {
+        assert!(log.contains(text), "{log}");
+    }
+}
+
+#[tokio::test]
 async fn an_interrupted_watch_is_removed_at_once() {
     let scenario = table_with_a_message().await;
-    let mut program = scenario.inboxd(&["adopt", "--yes", "--watch=10m"]).start();
-    eventually("the watch", async || {
-        program.log().contains("inboxd: observe").then_some(())
-    })
-    .await;
+    let mut program = start_watch(&scenario, &[]).await;
     program.signal("INT");
     assert_eq!(program.ended().await.code(), Some(130));
     assert!(!is_watched(&scenario.admin).await);
@@ -336,6 +450,7 @@ async fn batches_with_pauses_are_refused_with_a_conflict_target_and_adopted_with
         "{text}"
     );
     assert!(text.contains("period were not checked"), "{text}");
+    assert!(text.contains("Now restart one consumer"), "{text}");
     for part_of_dry_run in ["Good to know", "Recommendation", "Steps:", "WARNING"] {
         assert!(!text.contains(part_of_dry_run), "{text}");
     }
@@ -384,4 +499,96 @@ async fn inserts_that_stop_with_the_adoption_are_an_error_that_offers_the_way_ba
         .await;
     assert!(consumer.stop().await.contains(&"42P10".into()));
     scenario.admin.as_role("orders").execute(statement).await;
+}
+
+#[tokio::test]
+#[ignore = "slow"]
+async fn inserts_that_all_roll_back_are_an_error_and_one_consumer_that_commits_is_enough() {
+    let in_savepoint = format!("begin; savepoint one; {INSERT}");
+    for (ending, has_other_consumer) in [
+        ("rollback", false),
+        ("rollback to one; commit", false),
+        ("rollback", true),
+    ] {
+        let scenario = shared_table(Server::start(&[])).await;
+        let mut consumers = vec![format!("{in_savepoint}; {ending}")];
+        consumers.extend(has_other_consumer.then(|| format!("{in_savepoint}; commit")));
+        let consumers = consumers.iter().map(|sql| Consumer::start(&scenario, sql));
+        let consumers = futures_util::future::join_all(consumers).await;
+
+        let output = adopt(&scenario, &["--watch=2s"]).await;
+        if has_other_consumer {
+            assert!(!output.success().stderr.contains("NOT CONFIRMED"));
+        } else {
+            output.fails(1, "inserts were rolled back");
+        }
+        for consumer in consumers {
+            assert_eq!(consumer.stop().await, [""; 0]);
+        }
+    }
+}
+
+#[tokio::test]
+#[ignore = "slow"]
+async fn inserts_that_are_duplicates_or_still_open_are_not_confirmed_and_no_failure() {
+    let scenario = shared_table(Server::start(&[])).await;
+    let consumer = Consumer::start(&scenario, &insert(1)).await;
+    let output = adopt(&scenario, &["--watch=2s"]).await.success();
+    assert!(output.stderr.contains("have added no row"), "{output:?}");
+    consumer.stop().await;
+    scenario.ok(&["adopt", "--undo"]).await;
+
+    // The first transaction that inserts during the check stays open until the check has ended.
+    let lock = "select pg_advisory_xact_lock(1)";
+    let gate = scenario.open_transaction(lock).await;
+    let statements =
+        format!("{INSERT}; {lock} from pg_trigger where tgname = 'inboxd_watch_inserter'");
+    let consumer = Consumer::start(&scenario, &statements).await;
+    let open_gate = async {
+        let is_removing = "select from pg_locks where mode = 'AccessExclusiveLock' and not granted
+            and exists (select from pg_locks where locktype = 'advisory' and not granted)";
+        scenario.wait_for(is_removing).await;
+        let status = scenario.problems().await.concat();
+        assert!(!status.contains("user-defined trigger"), "{status}");
+        drop(gate);
+    };
+    let (output, ()) = tokio::join!(adopt(&scenario, &["--watch=2s"]), open_gate);
+    let output = output.success();
+    assert!(output.stderr.contains("are still open"), "{output:?}");
+    assert_eq!(consumer.stop().await, [""; 0]);
+    assert_eq!(scenario.problems().await, [""; 0]);
+}
+
+#[tokio::test]
+#[ignore = "slow"]
+async fn returning_into_a_variable_passes_although_pg_stat_statements_tracks_it_without_its_into() {
+    let server = Server::start(&[
+        ("shared_preload_libraries", "pg_stat_statements"),
+        ("pg_stat_statements.track", "all"),
+    ]);
+    let scenario = shared_table(server).await;
+    let setup = "create extension pg_stat_statements; grant pg_read_all_stats to app";
+    scenario.admin.execute(setup).await;
+    let claim = format!("do $$ declare new record; begin {INSERT} returning * into new; end $$");
+    let consumer = Consumer::start(&scenario, &claim).await;
+    let output = adopt(&scenario, &["--watch=2s"]).await.success();
+    assert!(!output.stderr.contains("returning"), "{output:?}");
+    assert_eq!(consumer.stop().await, [""; 0]);
+}
+
+#[tokio::test]
+async fn the_watch_replaces_a_function_that_a_consumer_has_created_under_its_name() {
+    let scenario = shared_table(Server::start(&[])).await;
+    let trap = "grant create on schema public to orders; alter table inbox owner to postgres;
+        set local role orders;
+        create function inboxd_watch_text(caller text) returns void language sql as 'select'";
+    scenario.admin.execute(trap).await;
+    let _program = scenario
+        .inboxd_as("postgres", &["adopt", "--yes", "--watch=10m"])
+        .start();
+    let owner = "select proowner = 'postgres'::regrole from pg_proc where proname ~ 'watch_text'";
+    scenario
+        .wait_for("select from pg_trigger where tgname = 'inboxd_watch'")
+        .await;
+    assert!(scenario.admin.value::<bool>(owner).await);
 }

@@ -1,4 +1,5 @@
-//! The observation period objects to exactly those writes that then fail on the inbox.
+//! The observation period objects to the writes that then fail on the inbox, and to those whose `*`
+//! may break a client. It objects to no others.
 //!
 //! Each paragraph of `writes.sql` is one case. It works on an inbox unless its last line has an
 //! SQLSTATE. The driver prepares the statements that begin with `/* prepared */`.
@@ -34,6 +35,7 @@ const ORDINARY: &str = "create table inbox (
 struct Write {
     statement: &'static str,
     sqlstate: Option<&'static str>,
+    must_stop: bool,
     session: PgConnection,
 }
 
@@ -53,6 +55,7 @@ impl Write {
         Self {
             statement,
             sqlstate,
+            must_stop: sqlstate.is_some() || (is_guarded && case.ends_with("-- has a star")),
             session,
         }
     }
@@ -93,6 +96,8 @@ async fn observe(scenario: &Scenario, writes: &mut [Write], adopt: &[&str]) -> V
         let role = format!("writer{number}");
         let set_role = format!("create role {role} superuser; set role {role}");
         attempt_on(&mut write.session, &set_role).await.unwrap();
+        let renew = "select setval('inboxd_watch_deadline', 1e12::bigint)";
+        scenario.admin.execute(renew).await;
         assert_eq!(
             write.send().await,
             Ok(row_counts[number]),
@@ -135,7 +140,7 @@ async fn compare(table: &str, partition_by: &str, cases: impl IntoIterator<Item 
     let mut surprises = Vec::new();
     for (write, stops) in writes.iter_mut().zip(stops) {
         let error = write.send().await.err();
-        if error.as_deref() != write.sqlstate || stops != error.is_some() {
+        if error.as_deref() != write.sqlstate || stops != write.must_stop {
             surprises.push(format!("{}: {error:?}, stops: {stops}", write.statement));
         }
     }
@@ -144,7 +149,7 @@ async fn compare(table: &str, partition_by: &str, cases: impl IntoIterator<Item 
 
 #[tokio::test]
 #[ignore = "slow"]
-async fn a_write_stops_the_adoption_if_and_only_if_it_fails_with_a_guard() {
+async fn a_write_stops_the_adoption_only_if_it_fails_with_a_guard_or_has_a_star() {
     compare(ORDINARY, "inbox_day", CASES.split("\n\n")).await;
 }
 
@@ -176,16 +181,18 @@ async fn an_update_of_a_partitioned_table_stops_the_adoption_if_it_changes_key_o
 }
 
 #[tokio::test]
-async fn a_star_in_a_function_stops_the_dry_run_only_if_the_new_column_breaks_it() {
+async fn a_star_in_a_function_stops_the_dry_run_if_it_reaches_an_insert_or_the_result() {
     let scenario = Scenario::empty().await;
     let functions = "
         create function breaks_1() returns void language sql
             as 'insert into archive select * from inbox';
         create function breaks_2(out uuid, out text) language sql
-            as 'delete from inbox returning *;';
+            as 'select 1; select * from inbox;';
         create function breaks_3() returns setof archive language plpgsql
-            as 'begin return query delete from inbox returning *; end';
-        create function works_1() returns void language sql as 'delete from inbox returning *';
+            as 'begin return query select * from inbox; end';
+        create function works_1() returns void language plpgsql as 'declare old record; begin
+            delete from inbox returning * into old;
+            for old in select * from inbox loop insert into archive values (old.id); end loop; end';
         create function works_2() returns bigint language sql
             as 'select * from inbox for update; select count(*) from inbox';
         create function works_3() returns uuid language plpgsql

@@ -29,7 +29,9 @@ async fn replay(session: &mut PgConnection, lookup: &'static str, batch: Range<u
     let mut batch = ids(batch);
     let stored = send(session, lookup, &batch).await;
     batch.retain(|id| !stored.contains(id));
-    send(session, statements("Processing a batch")[0], &batch).await
+    let insert = sqlx::query_scalar(statements("Processing a batch")[0]).bind(&batch);
+    let positions: Vec<i32> = insert.fetch_all(session).await.unwrap();
+    positions.iter().map(|at| batch[*at as usize - 1]).collect()
 }
 
 /// Stores the messages up to 100, and replays those up to 400 at the end of the next day.

@@ -8,6 +8,7 @@ mod example;
 mod group;
 mod harmless;
 mod node;
+mod other_languages;
 mod outages;
 mod positions;
 mod records;

@@ -40,7 +40,7 @@ use super::{
 };
 use crate::service::{
     error::{Error, ErrorKind, Result},
-    inbox::{Defect, Inbox, Parent, Partition, QualifiedName, Stage},
+    inbox::{Defect, Inbox, Parent, Partition, QualifiedName, Stage, Trigger},
     plan::{self, Action},
     postgres::{
         Role, Session, Sql, WaitsFor, advisory_locks, catalog, guard::Guard, retries, sql, steps,
@@ -119,6 +119,25 @@ impl Undo {
             commands::adopt_again(self, &inbox)
         ));
         Ok(report)
+    }
+
+    /// Says what [`Self::apply`] would do to a table that is not an inbox. `None` for an inbox.
+    pub(crate) async fn explain_ordinary_table(
+        &self,
+        session: &mut Session,
+    ) -> Result<Option<String>> {
+        let table = catalog::table(session, &self.name).await?;
+        let source = Source::read(session, &table).await?;
+        let effect = if source.day_function(&table).is_some() {
+            "An undo would remove the column inbox_day, which an interrupted adoption has added"
+        } else if table.is_guarded() || table.is_managed() {
+            return Ok(None);
+        } else if table.triggers.iter().any(Trigger::is_of_watch) {
+            "An undo would remove the temporary triggers of an interrupted adoption"
+        } else {
+            "There is no adoption to undo"
+        };
+        Ok(Some(format!("{} is not an inbox. {effect}.", self.name)))
     }
 
     /// Adds the cost of the rows that must move, and what stands in their way. It reads all days.

@@ -80,6 +80,15 @@ impl Trigger {
         }
     }
 
+    /// Whether it is one of the temporary triggers of `inboxd adopt`.
+    pub(crate) fn is_of_watch(&self) -> bool {
+        let suffix = self.name.0.strip_prefix("inboxd_watch");
+        matches!(
+            suffix,
+            Some("" | "_key_update" | "_partition_move" | "_inserter")
+        )
+    }
+
     /// Whether the trigger is named like one that inboxd creates on the parent table.
     pub(crate) fn has_our_name(&self) -> bool {
         let suffix = self.name.0.strip_prefix("inboxd_");

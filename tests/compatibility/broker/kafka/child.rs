@@ -1,13 +1,18 @@
-//! Consumers that run in processes of their own: `examples/kafka.rs` and `program.rs`.
+//! Consumers that run in processes of their own: the examples and `program.rs`.
 
 use std::{
-    env, fs,
+    env,
+    ffi::OsStr,
+    fs,
     path::{Path, PathBuf},
     process::{Command, ExitStatus},
 };
 
 use super::*;
-use crate::support::{signal, succeeded};
+use crate::{
+    support::{signal, succeeded},
+    toolchains::jdbc_url,
+};
 
 /// The folder with both programs. Cargo does not build examples for a single test binary.
 static PROGRAMS: LazyLock<PathBuf> = LazyLock::new(|| {
@@ -38,20 +43,26 @@ impl Child {
         for (name, value) in broker.config.config_map() {
             arguments.push(format!("{name}={value}"));
         }
-        Self::start("kafka_member", &arguments, broker, database)
+        Self::start(PROGRAMS.join("kafka_member"), &arguments, broker, database)
     }
 
     pub(super) fn example(broker: &Kafka, database: &Database) -> Self {
-        Self::start("kafka", &[], broker, database)
+        Self::start(PROGRAMS.join("kafka"), &[], broker, database)
     }
 
-    fn start(program: &str, arguments: &[String], broker: &Kafka, database: &Database) -> Self {
+    pub(super) fn start(
+        program: impl AsRef<OsStr>,
+        arguments: &[String],
+        broker: &Kafka,
+        database: &Database,
+    ) -> Self {
         let output = NamedTempFile::new().unwrap();
         let process = tokio::process::Command::new("setpriv")
             .arg("--pdeathsig=KILL")
-            .arg(PROGRAMS.join(program))
+            .arg(program)
             .args(arguments)
             .env("DATABASE_URL", &database.url)
+            .env("JDBC_DATABASE_URL", jdbc_url(database))
             .env("KAFKA_BROKERS", broker.address())
             .env("NO_COLOR", "1")
             // A process that aborts can leave a core file.

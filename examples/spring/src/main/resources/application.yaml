@@ -1,0 +1,21 @@
+spring:
+  datasource:
+    url: ${JDBC_DATABASE_URL}
+  jpa:
+    # With create or create-drop, Hibernate would replace the inbox with an ordinary table.
+    hibernate.ddl-auto: validate
+  kafka:
+    bootstrap-servers: ${KAFKA_BROKERS}
+    consumer:
+      group-id: billing
+      auto-offset-reset: earliest
+      isolation-level: read_committed
+      # Bytes reach the dead-letter topic unchanged.
+      key-deserializer: org.apache.kafka.common.serialization.ByteArrayDeserializer
+      value-deserializer: org.apache.kafka.common.serialization.ByteArrayDeserializer
+      properties:
+        # After a crash, another member takes over sooner than with the default.
+        session.timeout.ms: 10000
+    producer:
+      key-serializer: org.apache.kafka.common.serialization.ByteArraySerializer
+      value-serializer: org.apache.kafka.common.serialization.ByteArraySerializer
