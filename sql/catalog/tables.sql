@@ -45,6 +45,7 @@ parent as materialized (
     from json_array_elements(nullif(current_setting('inboxd.names', true), '')::json) as name
     join pg_namespace on nspname = name ->> 0
     join pg_class on relnamespace = pg_namespace.oid and relname = (name ->> 1)::name
+    where relkind in ('r', 'p', 'f', 'm')  -- a view, index, sequence or type is not a table
     union
     -- An inbox has the comment "Managed by inboxd" on one of its columns or partitions.
     select pg_class.oid
@@ -363,6 +364,9 @@ facts as (
       where conrelid = parent.oid and contype = 'f' and conparentid = 0
       order by conname
     ) as foreign_keys,
+    exists (
+      select from pg_constraint where conrelid = parent.oid and contype = 'c' and not convalidated
+    ) as has_unvalidated_check,
     array(select facts from triggers where oid = parent.oid) as triggers,
     array(select rulename from rules where oid = parent.oid) as rules,
     array(

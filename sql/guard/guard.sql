@@ -110,6 +110,16 @@ begin
       raise 'inbox_day is %, but the inbox accepts no new rows for that date', new.inbox_day
         using errcode = 'IX002', hint = 'Leave inbox_day out of the statement.';
     end if;
+    -- After a rename, the name that the searches below use may belong to another table.
+    if pg_partition_root(tg_relid) is distinct from to_regclass({name}) then
+      -- The inbox may itself be a partition.
+      perform from pg_partition_ancestors(tg_relid) where relid = to_regclass({name});
+      if not found then
+        raise undefined_table using
+          message = format('the inbox %s was renamed, so duplicates cannot be detected', {name}),
+          hint = 'Run `inboxd run` to repair the guard trigger.';
+      end if;
+    end if;
 
     -- 3. Record the latest day that any transaction has inserted into.
     if coalesce(pg_sequence_last_value({latest}) < new.inbox_day - date 'epoch', true) then

@@ -177,7 +177,7 @@ async fn find_inboxes(
 }
 
 /// Whether `init` updates this inbox. A renamed inbox is updated even outside the scope, because
-/// its guard would otherwise search a new table with the old name.
+/// its guard may be of 0.8, and would then search a new table with the old name.
 fn needs_update(inbox: &Inbox, scope: &Scope) -> bool {
     let is_renamed = inbox
         .guard_defects()

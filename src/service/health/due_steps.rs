@@ -95,8 +95,20 @@ impl<'a> DueSteps<'a> {
                 problem.caused_by(error).remedy(ALLOW_LONGER_WAIT)
             }
             Some(error) => problem.caused_by(error).remedy(self.remedy_for_failure()),
+            None if self.is_service_absent() => problem.remedy(format!(
+                "Run {}. No maintenance run has finished for over a day, so also check that \
+                 the service (inboxd serve) is running.",
+                self.inboxd.with("run")
+            )),
             None => problem.remedy(format!("Run {}.", self.inboxd.with("run"))),
         }
+    }
+
+    /// Whether no service can be running. One would start a run after each midnight.
+    fn is_service_absent(&self) -> bool {
+        let is_service = self.observation.schedule_interval.is_some();
+        let is_old = |run: &RunRecord| self.observation.now - run.started_at > TimeDelta::days(1);
+        !is_service && self.last_run.is_some_and(is_old)
     }
 
     /// Whether a step of this phase has failed in the last run, and is still due.

@@ -52,9 +52,9 @@ fn gone_days_problem(inbox: &Inbox, gone: &[&Partition], inboxd: &Command) -> Op
             effect_of_loss(inbox)
         ))
         .remedy(format!(
-            "If you still have the table or a backup, insert its messages into the inbox in the \
-             same way as a consumer does. To accept the loss of any messages that you cannot \
-             restore, run {acknowledge}."
+            "Run {acknowledge} to accept the loss. If you still have the table or a backup, also \
+             follow \"Restoring lost messages\" in docs/operations.md. It inserts at most 1,000 \
+             messages in each transaction, because each of them takes a lock."
         ));
     Some(problem)
 }

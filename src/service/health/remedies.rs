@@ -42,6 +42,7 @@ fn severity_and_kind(defect: &Defect) -> (Status, Kind) {
     match defect {
         Defect::NoTable => (Failing, Kind::MissingTable),
         Defect::NotManaged
+        | Defect::Unreadable(_)
         | Defect::OtherPartitionKey(_)
         | Defect::UnknownKey
         | Defect::OldVersion { .. }
@@ -79,6 +80,7 @@ fn consequence(defect: &Defect) -> String {
             "Inserts fail."
         }
         Defect::NotManaged
+        | Defect::Unreadable(_)
         | Defect::OtherPartitionKey(_)
         | Defect::UnknownKey
         | Defect::OldVersion { .. }
@@ -195,6 +197,10 @@ fn advice(defect: &Defect, inbox: &QualifiedName, inboxd: &Command) -> Option<St
              an inbox. If the table is meant to be an ordinary table, run {unmanage}.",
             inboxd.with("adopt --dry-run").with_inbox(inbox)
         ),
+        Defect::Unreadable(_) => {
+            "Revert the last migration of this table, and report the error as a bug in inboxd."
+                .into()
+        }
         Defect::UnknownKey => {
             "Restore the message key's columns and the trigger inboxd_key from a backup.".into()
         }

@@ -99,6 +99,22 @@ fn only_problem(evidence: &Evidence) -> Problem {
 }
 
 #[test]
+fn after_more_than_a_day_without_a_run_the_remedy_names_the_service() {
+    for (hours, is_service, names_service) in
+        [(23, false, false), (25, false, true), (25, true, false)]
+    {
+        let mut evidence = evidence_of(1, |inbox| remove_day(inbox, 3));
+        evidence.observation.schedule_interval = is_service.then_some(Duration::from_secs(600));
+        evidence.last_run = Some(RunRecord {
+            started_at: evidence.observation.now - TimeDelta::hours(hours),
+            ..RunRecord::default()
+        });
+        let remedy = only_problem(&evidence).remedy.unwrap();
+        assert_eq!(remedy.contains("inboxd serve"), names_service, "{remedy}");
+    }
+}
+
+#[test]
 fn twenty_inboxes_with_one_cause_are_one_problem() {
     let problem = only_problem(&with_refused_run(evidence_of(20, |inbox| {
         remove_day(inbox, 3)

@@ -12,6 +12,8 @@ pub(crate) enum Defect {
     NoTable,
     #[error("the table is not an inbox")]
     NotManaged,
+    #[error("the table's definition cannot be read: {0}")]
+    Unreadable(String),
     #[error("the inbox's functions were installed by a newer version of inboxd")]
     NewerVersion,
     #[error("the inbox was set up by a version of inboxd that is too old to upgrade from")]
@@ -100,6 +102,7 @@ impl Defect {
 
             Self::NoTable
             | Self::NotManaged
+            | Self::Unreadable(_)
             | Self::NewerVersion
             | Self::OldVersion { .. }
             | Self::OtherPartitionKey(_)
@@ -137,6 +140,9 @@ pub(crate) enum GuardDefect {
     Function(QualifiedName),
     #[error("a name or a key column's type has changed since the guard trigger was installed")]
     Renamed,
+    /// The fast path finds the filter by name, and another inbox's schema may have taken that name.
+    #[error("the schema with the guard trigger's objects was renamed")]
+    RenamedSchema,
     #[error("a privilege that the guard trigger needs was revoked")]
     Privileges,
     #[error("the sequence that the guard trigger uses is missing or was changed")]
@@ -160,6 +166,7 @@ impl GuardDefect {
             | Self::Function(_)
             | Self::Sequence
             | Self::Filter
+            | Self::RenamedSchema
             | Self::UnknownRows
             | Self::Bypassed => true,
 

@@ -3,22 +3,23 @@
 use std::collections::HashMap;
 
 use chrono::{DateTime, Utc};
-use serde::Deserialize;
 use uuid::Uuid;
 
 use super::{check_layout, consumer_access, defects, partitions};
 use crate::service::inbox::{
-    Defect, Doubled, Inbox, Parent, PartitionRow, Policy, Publication, QualifiedName, Relation,
-    Safeguards, Scope, Stage, StoredPolicy, marker,
+    Bound, Day, Defect, Doubled, Inbox, Parent, Partition, PartitionRow, Policy, Publication,
+    QualifiedName, Range, Relation, Safeguards, Scope, Stage, StoredPolicy, marker,
 };
 
 /// The catalog facts about all tables that are inboxes, or are expected to be.
-#[derive(Debug, Clone, Default, Deserialize)]
+#[derive(Debug, Clone, Default)]
 pub(crate) struct Candidates {
     pub(crate) tables: Vec<Parent>,
     /// Detached partitions: standalone tables that have inboxd's comment or its truncate trigger.
     pub(crate) detached: Vec<Relation>,
     pub(crate) publications: Vec<Publication>,
+    /// The tables whose facts could not be parsed.
+    pub(crate) unreadable: Vec<UnusableTable>,
 }
 
 /// The state that earlier runs saved about the inboxes, in the schema `inboxd`.
@@ -81,7 +82,8 @@ pub(crate) struct UnusableTable {
 /// 2. Any role can mark a table of its own. So the table must also be known by name, or its owner
 ///    must be allowed to write to the schema `inboxd`.
 /// 3. A table that the operator or the schema `inboxd` names, and that is not an inbox, is
-///    unusable. So is an ordinary table that has taken over the name of a renamed inbox.
+///    unusable. So is an ordinary table that has taken over the name of a renamed inbox, and a
+///    table whose facts cannot be read.
 pub(crate) fn discover(
     candidates: Candidates,
     mut remembered: Remembered,
@@ -92,10 +94,11 @@ pub(crate) fn discover(
     let Candidates {
         mut tables,
         detached,
+        unreadable,
         ..
     } = candidates;
     // The first table with an id keeps it, so an original must come before its copies.
-    tables.sort_by_cached_key(Claim::of);
+    tables.sort_by_cached_key(|table| (table.partitions.is_empty(), Claim::of(table)));
     let ordinary_tables: Vec<QualifiedName> = tables
         .iter()
         .filter(|table| table.partition_by().is_none())
@@ -110,6 +113,12 @@ pub(crate) fn discover(
 
         let name = table.name.clone();
         let mut stored = choose_policy(&table, &remembered);
+        // `create table … (like …)` under a renamed inbox's old name copies a policy with that name.
+        if found.has_id(stored.id) && table.partitions.is_empty() {
+            let defect = Defect::NotManaged;
+            found.unusable_tables.push(UnusableTable { name, defect });
+            continue;
+        }
         // A copied table needs an id of its own. A replaced table gets one too, so that its old
         // name stays unmatched and is reported by rule 3.
         if is_replaced(&table, &ordinary_tables) || found.has_id(stored.id) {
@@ -126,6 +135,7 @@ pub(crate) fn discover(
         }
     }
 
+    found.unusable_tables.extend(unreadable);
     let unmatched = remembered.inboxes.iter().map(|copy| &copy.table);
     found.add_missing_tables(named.iter().chain(unmatched));
     found.inboxes.sort_by(|a, b| a.name().cmp(b.name()));
@@ -248,10 +258,25 @@ fn assemble_inbox(
         key,
         stored,
     };
+    if inbox.partitions.is_empty() {
+        inbox.partitions.extend(unrecorded_loss(&inbox, now));
+    }
     // This comes first, because a loss is harmless only once its retention has ended.
     inbox.set_retention_starts();
     forget_harmless_losses(&mut inbox, now);
     Ok(inbox)
+}
+
+/// Stands for all partitions of an inbox that has neither a partition nor the record of one, as
+/// after both of our schemas were dropped. Only a UUIDv7 inbox is ever empty without a loss.
+fn unrecorded_loss(inbox: &Inbox, now: DateTime<Utc>) -> Option<Partition> {
+    let table = &inbox.parent;
+    let range = Range {
+        from: Bound::Min,
+        to: Bound::At(Day::containing(now).end()),
+    };
+    let all_names = inbox.object_names().prefix.with_suffix("*");
+    (table.is_guarded() && table.partitions.is_empty()).then(|| Partition::gone(all_names, range))
 }
 
 /// Forgets each dropped or abandoned partition, unless it held messages that have not expired yet.
@@ -335,6 +360,20 @@ mod tests {
     }
 
     #[test]
+    fn an_empty_copy_under_the_old_name_does_not_take_the_id_of_a_renamed_inbox() {
+        let facts = Facts::guarded().with(|facts| facts.table.name = name("renamed"));
+        let copy = Parent {
+            name: name("inbox"),
+            partitions: Vec::new(),
+            ..facts.table.clone()
+        };
+
+        let found = facts.discover_beside(vec![copy], &[]);
+        assert_eq!(summary(&found), "renamed, inbox NotManaged");
+        assert_eq!(found.inboxes[0].stored.id, stored_policy().id);
+    }
+
+    #[test]
     fn an_ordinary_table_that_takes_the_name_of_a_renamed_inbox_is_reported() {
         let facts = Facts::guarded().with(|facts| facts.table.name = name("renamed"));
         assert_eq!(facts.inbox().stored.id, stored_policy().id);
@@ -380,6 +419,16 @@ mod tests {
         roles.extend([id("backup"), id("intruder")]);
 
         assert_eq!(facts.inbox().policy().consumer_roles, [id("consumers")]);
+    }
+
+    #[test]
+    fn a_guarded_inbox_without_any_partition_or_record_has_lost_its_messages() {
+        for (mut facts, losses) in [(Facts::guarded(), 1), (Facts::by_message_id(), 0)] {
+            facts.rows.clear();
+            assert_eq!(facts.inbox().lost(facts.conditions.now).count(), 0);
+            facts.table.partitions.clear();
+            assert_eq!(facts.inbox().lost(facts.conditions.now).count(), losses);
+        }
     }
 
     #[test]

@@ -44,6 +44,12 @@ pub(super) fn find(table: &Parent, key: &Key) -> Vec<GuardDefect> {
     if state.signature != guard_signature(table, key, &names.prefix.schema) {
         defects.push(GuardDefect::Renamed);
     }
+    if !state
+        .signature
+        .contains(&signature_of_schema(&names.prefix.schema))
+    {
+        defects.push(GuardDefect::RenamedSchema);
+    }
     if !has_privileges(objects) {
         defects.push(GuardDefect::Privileges);
     }
@@ -171,10 +177,15 @@ const FILTER_FORMAT: u32 = 1;
 pub(crate) fn guard_signature(table: &Parent, key: &Key, schema: &str) -> String {
     let types: Vec<_> = key.columns.iter().map(|column| &column.base_type).collect();
     let types = format::tuple(&types);
+    let schema = signature_of_schema(schema);
     format!(
-        "{} {key} of {types} in {schema}, format {FILTER_FORMAT}",
+        "{} {key} of {types}{schema}format {FILTER_FORMAT}",
         table.name
     )
+}
+
+fn signature_of_schema(schema: &str) -> String {
+    format!(" in {schema}, ")
 }
 
 #[cfg(test)]

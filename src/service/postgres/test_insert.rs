@@ -6,7 +6,7 @@ use std::time::Duration;
 use chrono::{DateTime, Utc};
 
 use super::{
-    OpenProblem, Role, Script, Session, Sql, ToSql, citus,
+    OpenProblem, Role, Script, Session, Sql, ToSql, catalog, citus,
     ddl::partitions,
     guard, sql, sql_file,
     store::problems::{self, UNKNOWN_TIME},
@@ -24,6 +24,9 @@ const STATEMENT_TIMEOUT: Duration = Duration::from_secs(2);
 /// The latest message is looked for in this many pages at the end of a partition. That is 1 MB, and
 /// twice as much as PostgreSQL adds to a table at once.
 const LAST_PAGES: u32 = 128;
+
+/// A row that violates a check is looked for in this many pages at the start of each partition.
+const FIRST_PAGES: u32 = 128;
 
 pub(crate) enum TestOutcome {
     /// The test found no fault, or cannot be run on this inbox.
@@ -76,6 +79,7 @@ pub(crate) async fn test_insert(
     let days = sampled_days(inbox, now);
     let any_message = find_any_message_sql(inbox, &days);
     let violation = match insert_again(session, inbox, any_message.clone()).await {
+        Ok(TestOutcome::Passed) => return test_unvalidated_checks(session, inbox).await,
         Ok(outcome) => return Ok(outcome),
         Err(error) => error,
     };
@@ -92,6 +96,40 @@ pub(crate) async fn test_insert(
     match insert_again(session, inbox, latest_message).await? {
         TestOutcome::Passed => Ok(TestOutcome::RedeliveriesFail(violation)),
         outcome => Ok(outcome),
+    }
+}
+
+/// Looks in every partition for a row that violates a `not valid` check, and inserts it again. The
+/// usual test reads only the newest past partition, so it would miss such rows a day later.
+async fn test_unvalidated_checks(session: &mut Session, inbox: &Inbox) -> Result<TestOutcome> {
+    // Only the guard moves stored rows.
+    if !inbox.parent.has_unvalidated_check || !inbox.parent.is_guarded() {
+        return Ok(TestOutcome::Passed);
+    }
+    let test = async {
+        let constraints = catalog::unvalidated(session, &inbox.parent).await?;
+        let mut searches = Vec::new();
+        for condition in constraints.into_iter().filter_map(|it| it.condition) {
+            let search = |day| find_violation_sql(inbox, day, &condition);
+            searches.extend(inbox.attached().map(search));
+        }
+        insert_again(session, inbox, searches).await
+    };
+    match test.await {
+        Ok(outcome) => Ok(outcome),
+        Err(error) if error.violated_constraint_type().is_some() => {
+            Ok(TestOutcome::RedeliveriesFail(error))
+        }
+        Err(error)
+            if matches!(
+                error.kind,
+                ErrorKind::Unreachable | ErrorKind::AcceptedTwice
+            ) =>
+        {
+            Err(error)
+        }
+        // The usual test has passed, so any other error says nothing about inserts.
+        Err(_) => Ok(TestOutcome::Passed),
     }
 }
 
@@ -230,6 +268,21 @@ fn find_latest_message_sql(inbox: &Inbox, day: &Partition, constraint_type: &str
         table = inbox.parent.oid,
         constraint_type,
         LAST_PAGES,
+    )
+}
+
+/// Like [`find_sample_sql`], but picks a row for which the `condition` of a check is false.
+fn find_violation_sql(inbox: &Inbox, day: &Partition, condition: &str) -> Sql {
+    sql!(
+        "if not found then
+           select * into sample from {day} as stored
+           where stored.ctid < '({FIRST_PAGES},0)' and row({key}) is not null and not ({condition})
+           limit 1 for update skip locked;
+         end if;",
+        day = day.name,
+        key = inbox.key.names(),
+        condition = Sql::from_catalog(condition),
+        FIRST_PAGES,
     )
 }
 

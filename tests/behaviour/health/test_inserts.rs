@@ -142,6 +142,24 @@ async fn a_constraint_that_only_older_rows_violate_is_a_warning() {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
+async fn rows_that_violate_a_new_check_are_reported_until_they_are_removed() {
+    let scenario = Scenario::inbox_with(&["--retention=3d", "--removal-delay=0s"]).await;
+    let check = "alter table inbox add check (topic <> 'test') not valid";
+    scenario.app.execute(check).await;
+    for number in 2..=4 {
+        scenario.skip_days(1);
+        let message = insert(number).replace("'test'", "'new'");
+        assert_eq!(attempt(&scenario.app, &message).await, Ok(1));
+        scenario.run().await;
+        let warning = "inbox: redeliveries of some stored messages fail";
+        assert_eq!(scenario.problems().await, [warning]);
+    }
+    scenario.live_days(2).await;
+    assert_eq!(scenario.problems().await, [""; 0]);
+}
+
+#[tokio::test]
 async fn a_constraint_that_a_trigger_violates_for_every_new_message_is_failing() {
     let scenario = Scenario::inbox().await;
     scenario.live_days(1).await;

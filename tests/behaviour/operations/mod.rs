@@ -13,6 +13,7 @@ mod keeping_data;
 mod overdue;
 mod policies;
 mod policy_changes;
+mod renames;
 mod repair;
 mod runs;
 mod schemas;

@@ -11,7 +11,7 @@ use crate::support::{
 
 /// A restore gives each partition a new oid and new transaction ids. inboxd would notice that and
 /// rebuild the filter, which an upgrade in place gives it no reason to do. So this replaces the
-/// recorded values with those that version 0.7 would have recorded here, and changes nothing else.
+/// recorded values with those that version 0.8 would have recorded here, and changes nothing else.
 const UNDO_EFFECTS_OF_RESTORE: &str = r#"
     update inboxd.partitions set table_oid = name::regclass::oid;
     update pg_description
@@ -31,12 +31,12 @@ const OLD_FUNCTIONS: &str = "
     select array(select proname::text from pg_proc join outdated using (oid)
                  where pg_proc.xmin = outdated.version order by 1)";
 
-/// The guarded inbox `inbox` and the UUIDv7 inbox `events`, as version 0.7 has left them. The
+/// The guarded inbox `inbox` and the UUIDv7 inbox `events`, as version 0.8 has left them. The
 /// first has the messages 1 to 3, and no maintenance is due.
-async fn inboxes_of_version_0_7() -> Scenario {
+async fn inboxes_of_version_0_8() -> Scenario {
     let scenario = Scenario::empty().await;
     scenario.server.clock.step(TimeDelta::hours(49));
-    let dump = include_str!("../fixtures/version_0_7.sql");
+    let dump = include_str!("../fixtures/version_0_8.sql");
     scenario.app.psql(dump).await.unwrap();
     scenario.admin.execute(UNDO_EFFECTS_OF_RESTORE).await;
     scenario
@@ -86,8 +86,8 @@ async fn assert_history_has_no_warning(scenario: &Scenario) {
 }
 
 #[tokio::test]
-async fn the_inboxes_of_version_0_7_are_taken_over_under_traffic_with_their_filter() {
-    let scenario = inboxes_of_version_0_7().await;
+async fn the_inboxes_of_version_0_8_are_taken_over_under_traffic_with_their_filter() {
+    let scenario = inboxes_of_version_0_8().await;
     let filter = guard_state(&scenario).await["filter"].take();
     assert_eq!(scenario.problems().await, [""; 0]);
 
@@ -96,7 +96,9 @@ async fn the_inboxes_of_version_0_7_are_taken_over_under_traffic_with_their_filt
     let init = scenario.ok(&["init", "--json"]).await;
     traffic.assert_exact(&scenario.app).await;
 
-    assert_eq!(init.steps(), [""; 0]);
+    assert_eq!(init.steps().len(), 2, "{init:?}");
+    assert_eq!(init.done("upgrade"), ["events", "inbox"]);
+    assert_eq!(guard_state(&scenario).await["revision"], 2);
     assert_eq!(init.json()["status"]["problems"], json!([]));
     assert_eq!(guard_state(&scenario).await["filter"], filter);
     check_filter(&scenario.admin).await.unwrap();

@@ -167,12 +167,20 @@ impl Database {
     }
 
     /// Whether the server is older than the version that introduced a feature. If so, this reports
-    /// the case as not run, even if the test's output is captured.
+    /// the case as not run, even if the test's output is captured, and for the summary of
+    /// `tests/all`.
     pub(crate) async fn lacks(&self, feature: &str, since_version: i32) -> bool {
-        let is_older = self.major_version().await < since_version;
+        let version = self.major_version().await;
+        let is_older = version < since_version;
         if is_older {
-            let note = format!("NOT RUN: a case with {feature} needs PostgreSQL {since_version}\n");
+            let note = format!(
+                "NOT RUN  on PostgreSQL {version}, a case with {feature}: needs {since_version}\n"
+            );
             std::io::stderr().write_all(note.as_bytes()).unwrap();
+            if let Some(path) = std::env::var_os("INBOXD_TEST_NOT_RUN") {
+                let mut file = std::fs::File::options().append(true).open(path).unwrap();
+                file.write_all(note.as_bytes()).unwrap();
+            }
         }
         is_older
     }

@@ -8,8 +8,12 @@ use crate::service::{
     adopt::report::{Finding, Report},
     error::{Error, ErrorKind, Result},
     format,
-    inbox::{Identifier, Inbox},
-    postgres::{Session, Sql, scan_limit, sql, sql_file},
+    inbox::Inbox,
+    postgres::{
+        Session, Sql,
+        catalog::{self, Unvalidated},
+        scan_limit, sql, sql_file,
+    },
 };
 
 /// A row of `sql/catalog/unique_keys.sql`.
@@ -18,14 +22,6 @@ struct UniqueKey {
     columns: String,
     predicate: String,
     has_equal_nulls: bool,
-}
-
-/// A row of `sql/catalog/unvalidated.sql`.
-#[derive(Deserialize)]
-struct Unvalidated {
-    name: Identifier,
-    /// `None` unless the constraint is a check.
-    condition: Option<String>,
 }
 
 /// Finds rows of different days that would violate a unique key of the target. Returns a few
@@ -72,10 +68,7 @@ pub(super) async fn check_unvalidated_constraints(
     inbox: &Inbox,
     target: &Target<'_>,
 ) -> Result<Vec<Finding>> {
-    let input = [("table", inbox.parent.oid.to_string())];
-    let constraints: Vec<Unvalidated> = session
-        .read_catalog(sql_file!("catalog/unvalidated"), &input)
-        .await?;
+    let constraints = catalog::unvalidated(session, &inbox.parent).await?;
 
     let mut findings = Vec::new();
     for Unvalidated { name, condition } in constraints {

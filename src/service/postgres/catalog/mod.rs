@@ -12,5 +12,5 @@ pub(crate) use self::{
         Connections, ServerState, connections, may_create_in, recent_wraparound, require_roles,
         server_state, today,
     },
-    tables::{find_table, table, tables, version},
+    tables::{Unvalidated, find_table, table, tables, unvalidated, version},
 };

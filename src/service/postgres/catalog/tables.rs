@@ -6,18 +6,28 @@ use serde_json::{Value, json};
 use super::empty_tables;
 use crate::service::{
     error::{Error, ErrorKind, Result},
-    inbox::{Parent, QualifiedName, RoleFacts},
-    inspect::{Candidates, has_other_day_function, publications_of},
+    inbox::{Defect, Identifier, Parent, Publication, QualifiedName, Relation, RoleFacts},
+    inspect::{Candidates, UnusableTable, has_other_day_function, publications_of},
     postgres::{Session, sql, sql_file},
 };
 
 /// The combined result of `tables.sql`, `publications.sql`, `roles.sql` and `sequences.sql`.
 #[derive(Deserialize)]
 struct Rows {
-    #[serde(flatten)]
-    candidates: Candidates,
+    /// Each is parsed by itself, so that one table cannot hide the others.
+    tables: Vec<Value>,
+    detached: Vec<Relation>,
+    publications: Vec<Publication>,
     roles: Vec<(u32, RoleFacts)>,
     exhausted_sequences: Vec<(u32, QualifiedName)>,
+}
+
+/// A row of `unvalidated.sql`.
+#[derive(Deserialize)]
+pub(crate) struct Unvalidated {
+    pub(crate) name: Identifier,
+    /// `None` unless the constraint is a check.
+    pub(crate) condition: Option<String>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -55,7 +65,10 @@ pub(crate) async fn find_table(
     name: &QualifiedName,
 ) -> Result<Option<Parent>> {
     let mut found = read_tables(session, std::slice::from_ref(name), Extent::OnlyNames).await?;
-    Ok(found.tables.pop())
+    match found.unreadable.pop() {
+        Some(UnusableTable { name, defect }) => Err(Error::bug(format!("{name}: {defect}"))),
+        None => Ok(found.tables.pop()),
+    }
 }
 
 /// Like [`find_table`], but fails if the table does not exist.
@@ -63,6 +76,14 @@ pub(crate) async fn table(session: &mut Session, name: &QualifiedName) -> Result
     find_table(session, name)
         .await?
         .ok_or_else(|| Error::new(ErrorKind::Refused, format!("there is no table {name}")))
+}
+
+/// Reads the constraints of a table that are `not valid`.
+pub(crate) async fn unvalidated(session: &mut Session, table: &Parent) -> Result<Vec<Unvalidated>> {
+    let input = [("table", table.oid.to_string())];
+    session
+        .read_catalog(sql_file!("catalog/unvalidated"), &input)
+        .await
 }
 
 /// Returns a cheap fingerprint of the catalog, which changes when the result of [`tables`] does.
@@ -104,14 +125,35 @@ async fn read_tables(
         ("names", names_as_json(names)),
         ("only_names", only_names.into()),
     ];
-    let mut rows: Rows = session.read_prepared(query, &inputs).await?;
+    let rows: Rows = session.read_prepared(query, &inputs).await?;
+    Ok(rows.into_candidates())
+}
 
-    for table in &mut rows.candidates.tables {
-        table.publications = publications_of(table, &rows.candidates.publications);
-        table.roles = take_rows_of(&mut rows.roles, table.oid);
-        table.exhausted_sequences = take_rows_of(&mut rows.exhausted_sequences, table.oid);
+impl Rows {
+    fn into_candidates(mut self) -> Candidates {
+        let (mut tables, mut unreadable) = (Vec::new(), Vec::new());
+        for facts in &self.tables {
+            match Parent::deserialize(facts) {
+                Ok(mut table) => {
+                    table.publications = publications_of(&table, &self.publications);
+                    table.roles = take_rows_of(&mut self.roles, table.oid);
+                    table.exhausted_sequences =
+                        take_rows_of(&mut self.exhausted_sequences, table.oid);
+                    tables.push(table);
+                }
+                Err(error) => unreadable.push(UnusableTable {
+                    name: QualifiedName::deserialize(&facts["name"]).unwrap_or_default(),
+                    defect: Defect::Unreadable(error.to_string()),
+                }),
+            }
+        }
+        Candidates {
+            tables,
+            unreadable,
+            detached: self.detached,
+            publications: self.publications,
+        }
     }
-    Ok(rows.candidates)
 }
 
 /// Removes the rows of one table, and returns their values.
@@ -125,4 +167,19 @@ fn take_rows_of<T>(rows: &mut Vec<(u32, T)>, table: u32) -> Vec<T> {
 fn names_as_json(names: &[QualifiedName]) -> String {
     let pairs = names.iter().map(|name| json!([name.schema, name.name]));
     Value::Array(pairs.collect()).to_string()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_table_whose_facts_cannot_be_parsed_is_listed_instead_of_failing_the_query() {
+        let rows = json!({
+            "tables": [{ "name": "public.inbox", "oid": null }],
+            "detached": [], "publications": [], "roles": [], "exhausted_sequences": [],
+        });
+        let found = Rows::deserialize(rows).unwrap().into_candidates();
+        assert_eq!(found.unreadable[0].name, QualifiedName::default_inbox());
+    }
 }

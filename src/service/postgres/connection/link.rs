@@ -36,6 +36,11 @@ impl Link {
         })
     }
 
+    /// The major version that the server has announced.
+    pub(super) fn major_version(&self) -> Option<u32> {
+        Some(self.connection.as_ref()?.server_version_num()? / 10_000)
+    }
+
     /// Sends one query string, and returns the rows of all its statements.
     pub(super) async fn fetch_all(&mut self, query: impl SqlSafeStr) -> sqlx::Result<Vec<PgRow>> {
         let connection = self.connection.as_mut().ok_or(sqlx::Error::PoolClosed)?;

@@ -25,6 +25,9 @@ use crate::service::{
     },
 };
 
+/// Earlier versions cannot detach a partition concurrently.
+const OLDEST_POSTGRESQL: u32 = 14;
+
 pub(crate) struct Session {
     /// The connection is dropped, leaving `None`, when a statement gets no response.
     connection: Option<Link>,
@@ -55,6 +58,7 @@ impl Session {
     /// Connects, refuses a pooler in transaction mode, and applies inboxd's session settings.
     pub(super) async fn open(mut endpoint: Endpoint, heartbeat: Heartbeat) -> Result<Self> {
         let mut connection = connect(&mut endpoint.options).await?;
+        require_supported(connection.major_version())?;
         pooler::require_own_backend(&mut connection, &endpoint.options).await?;
         let mut session = Self {
             connection: Some(connection),
@@ -312,5 +316,26 @@ async fn connect(options: &mut PgConnectOptions) -> sqlx::Result<Link> {
             Link::open(options).await.map_err(|_| error)
         }
         result => result,
+    }
+}
+
+fn require_supported(major_version: Option<u32>) -> Result<()> {
+    match major_version {
+        Some(version @ ..OLDEST_POSTGRESQL) => Err(Error::refused(
+            format!("the server runs PostgreSQL {version}, which inboxd does not support"),
+            format!("Upgrade it to PostgreSQL {OLDEST_POSTGRESQL} or later"),
+        )),
+        Some(_) | None => Ok(()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_server_before_postgresql_14_is_refused() {
+        assert!(require_supported(Some(13)).is_err());
+        assert!(require_supported(Some(14)).is_ok());
     }
 }

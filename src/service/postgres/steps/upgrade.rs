@@ -49,8 +49,10 @@ mod tests {
 
     /// The SHA-256 of [`installed_sql`] in each revision, from 1 on. Never change the entry of a
     /// revision that was released.
-    const REVISIONS: [&str; REVISION as usize] =
-        ["81cc4c3e5c2212e182d43b204e42a725c05033a30fde2e43d5d80eb0eeffc5af"];
+    const REVISIONS: [&str; REVISION as usize] = [
+        "81cc4c3e5c2212e182d43b204e42a725c05033a30fde2e43d5d80eb0eeffc5af",
+        "f8567a81e5b27d0877de03186f5c9b4dbbb29090259957556ea4a5dbec408de7",
+    ];
 
     /// An inbox whose key has a column of each type that the guard hashes in a way of its own.
     fn inbox_with_all_types() -> Inbox {

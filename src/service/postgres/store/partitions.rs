@@ -58,6 +58,23 @@ pub(crate) fn save_sql(inbox: &Inbox, conditions: Conditions, since_last_run: Du
     )
 }
 
+/// Records the loss of all partitions, for which there is no row if our schemas were dropped.
+/// `None` if the inbox has a partition.
+pub(crate) fn save_total_loss_sql(inbox: &Inbox) -> Option<Sql> {
+    let [lost] = &inbox.partitions[..] else {
+        return None;
+    };
+    (lost.stage == Stage::Gone).then(|| {
+        sql!(
+            "insert into inboxd.partitions (inbox, name, table_oid, range, is_removing)
+             values ({id}, {name}, 0, {range}, false) on conflict do nothing",
+            id = inbox.stored.id,
+            name = lost.name.to_string(),
+            range = Sql::json(&lost.range),
+        )
+    })
+}
+
 /// Whether a partition of this name has vanished, even if another table has the name now.
 fn has_vanished(inbox: &Inbox, name: &QualifiedName) -> bool {
     inbox

@@ -50,5 +50,6 @@ pub(crate) fn save_sql(pause: &Pause) -> Sql {
 }
 
 pub(crate) fn delete_sql() -> Sql {
-    sql!("delete from inboxd.pause")
+    // The extension safeupdate rejects a `delete` without a condition.
+    sql!("delete from inboxd.pause where only_row")
 }

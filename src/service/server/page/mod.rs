@@ -180,10 +180,8 @@ impl OverviewPage<'_> {
             format!("Failing inboxes: {affected} of {all}.")
         } else if all == 0 {
             "No inbox was found in this database.".into()
-        } else if all == 1 {
-            "The inbox is accepting messages.".into()
         } else {
-            format!("All {all} inboxes are accepting messages.")
+            traffic_summary(&snapshot.inboxes)
         }
     }
 
@@ -192,6 +190,24 @@ impl OverviewPage<'_> {
         let mut inboxes: Vec<&InboxView> = self.frame.snapshot.inboxes.iter().collect();
         inboxes.sort_by_key(|inbox| Reverse(inbox.status));
         inboxes
+    }
+}
+
+/// Says whether messages arrive. A healthy inbox does not show that the consumers' inserts succeed.
+fn traffic_summary(inboxes: &[InboxView]) -> String {
+    let rates: Vec<Option<u64>> = inboxes.iter().map(|inbox| inbox.new_per_minute).collect();
+    let (all, idle) = (
+        rates.len(),
+        rates.iter().filter(|rate| **rate == Some(0)).count(),
+    );
+    if idle == all {
+        "inboxd has seen no new message in the last minute.".into()
+    } else if idle > 0 {
+        format!("{idle} of {all} inboxes had no new message in the last minute.")
+    } else if rates.contains(&None) {
+        "inboxd has found nothing that makes inserts fail.".into()
+    } else {
+        "New messages are arriving.".into()
     }
 }
 
@@ -293,5 +309,30 @@ fn hidden_day_count(inbox: &InboxView) -> usize {
         Some(first_to_show) => surplus.min(first_to_show),
         // All partitions are in the past, so today has none. Show every day of such an inbox.
         None => 0,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_summary_says_that_messages_arrive_only_if_every_inbox_has_had_one() {
+        for (rates, expected) in [
+            (&[Some(5), Some(1)][..], "are arriving"),
+            (&[Some(0)], "has seen no new message"),
+            (
+                &[Some(5), Some(0), None],
+                "1 of 3 inboxes had no new message",
+            ),
+            (&[Some(5), None], "has found nothing"),
+        ] {
+            let view = |&new_per_minute| InboxView {
+                new_per_minute,
+                ..InboxView::default()
+            };
+            let summary = traffic_summary(&Vec::from_iter(rates.iter().map(view)));
+            assert!(summary.contains(expected), "{summary}");
+        }
     }
 }
