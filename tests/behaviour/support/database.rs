@@ -177,7 +177,7 @@ impl Database {
                 "NOT RUN  on PostgreSQL {version}, a case with {feature}: needs {since_version}\n"
             );
             std::io::stderr().write_all(note.as_bytes()).unwrap();
-            if let Some(path) = std::env::var_os("INBOXD_TEST_NOT_RUN") {
+            if let Some(path) = std::env::var_os("CASES_NOT_RUN") {
                 let mut file = std::fs::File::options().append(true).open(path).unwrap();
                 file.write_all(note.as_bytes()).unwrap();
             }
