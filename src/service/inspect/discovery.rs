@@ -113,7 +113,7 @@ pub(crate) fn discover(
 
         let name = table.name.clone();
         let mut stored = choose_policy(&table, &remembered);
-        // `create table … (like …)` under a renamed inbox's old name copies a policy with that name.
+        // An empty copy under a renamed inbox's old name has a policy that looks like its own.
         if found.has_id(stored.id) && table.partitions.is_empty() {
             let defect = Defect::NotManaged;
             found.unusable_tables.push(UnusableTable { name, defect });

@@ -59,7 +59,7 @@ pub(crate) fn save_sql(inbox: &Inbox, conditions: Conditions, since_last_run: Du
 }
 
 /// Records the loss of all partitions, for which there is no row if our schemas were dropped.
-/// `None` if the inbox has a partition.
+/// `None` unless one lost partition is all that the inbox has.
 pub(crate) fn save_total_loss_sql(inbox: &Inbox) -> Option<Sql> {
     let [lost] = &inbox.partitions[..] else {
         return None;
