@@ -19,18 +19,25 @@ pub(crate) struct Program {
     folder: TempDir,
 }
 
-/// `inboxd` with these arguments on a database.
-pub(crate) fn inboxd(database: &Database, arguments: &[&str]) -> Program {
-    // The program is killed if the thread that started it ends, so that it never outlives the
-    // tests.
-    let mut command = Command::new("setpriv");
-    command
-        .args(["--pdeathsig=KILL", env!("CARGO_BIN_EXE_inboxd")])
-        .args(arguments);
+/// A command without the test's own `INBOXD_…` and `PG…` variables. inboxd would take them for its
+/// settings, or warn about them.
+pub(super) fn without_inherited_settings(program: &str) -> Command {
+    let mut command = Command::new(program);
     let configures = |name: &str| name.starts_with("INBOXD_") || name.starts_with("PG");
     for (name, _) in std::env::vars_os().filter(|(name, _)| name.to_str().is_some_and(configures)) {
         command.env_remove(name);
     }
+    command
+}
+
+/// `inboxd` with these arguments on a database.
+pub(crate) fn inboxd(database: &Database, arguments: &[&str]) -> Program {
+    // The program is killed if the thread that started it ends, so that it never outlives the
+    // tests.
+    let mut command = without_inherited_settings("setpriv");
+    command
+        .args(["--pdeathsig=KILL", env!("CARGO_BIN_EXE_inboxd")])
+        .args(arguments);
     command
         .env("DATABASE_URL", &database.url)
         // An adoption would watch for a minute. The tests of the watch override this.

@@ -9,7 +9,7 @@ use uuid::Uuid;
 
 use super::{
     Database, Output, PATIENCE, Program, Server, Service, consumer::code, inboxd,
-    postgres::programs,
+    postgres::programs, program::without_inherited_settings,
 };
 
 /// Every scenario begins at noon of this day.
@@ -167,7 +167,7 @@ impl Scenario {
         let folder = Path::new(env!("CARGO_BIN_EXE_inboxd")).parent().unwrap();
         let path = std::env::var("PATH").unwrap();
         let path = format!("{}:{}:{path}", folder.display(), programs().display());
-        let mut bash = tokio::process::Command::new("bash");
+        let mut bash = without_inherited_settings("bash");
         bash.args(["-euo", "pipefail", "-c", script])
             .current_dir(&self.server.folder)
             .env("PATH", path)
