@@ -24,7 +24,8 @@ jobs:
         with: { node-version: 20 }
       - uses: mamba-org/setup-micromamba@v2
         with: { init-shell: none }
-      # Runs tests/quick first, and then the other tests.
+      # Runs tests/quick first. For the other tests, it installs Java and Maven from Debian, Go from
+      # conda-forge, and Kafka from Maven Central.
       - run: .ci/run
 
   quick:
