@@ -84,7 +84,7 @@ func run() error {
 		kgo.DefaultProduceTopic("orders-dlt"),
 		kgo.FetchIsolationLevel(kgo.ReadCommitted()),
 		kgo.SessionTimeout(10*time.Second), // after a crash, another member takes over sooner
-		kgo.DisableAutoCommit(),
+		kgo.DisableAutoCommit(),            // offsets are committed after the transaction
 		kgo.BlockRebalanceOnPoll(),
 		kgo.WithLogger(kgo.BasicLogger(os.Stderr, kgo.LogLevelWarn, nil)),
 	)
