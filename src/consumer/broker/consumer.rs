@@ -9,18 +9,15 @@ use tokio_util::sync::CancellationToken;
 use tracing::Span;
 
 use super::{
-    check,
+    checking::check,
     delivery::Delivery,
-    dispatcher::Dispatcher,
+    dispatching::{dispatcher::Dispatcher, progress::Progress, worker::Worker},
     health::{Health, Status},
-    id_source::IdSource,
-    pause::Pause,
-    progress::Progress,
-    receiver::Receiver,
+    receiving::{id_source::IdSource, receiver::Receiver},
+    retrying::pause::Pause,
     settings::Settings,
     source::Source,
     timeouts,
-    worker::Worker,
 };
 use crate::consumer::{
     BoxError, Error, HandlerTransaction, Inbox,

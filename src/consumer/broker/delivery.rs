@@ -136,7 +136,7 @@ impl<Id> Delivery<Id> {
         Some((partition.parse().ok()?, offset.parse().ok()?))
     }
 
-    pub(super) fn into_raw(self) -> RawDelivery {
+    pub(crate) fn into_raw(self) -> RawDelivery {
         self.replace_id(())
     }
 

@@ -10,7 +10,7 @@ use std::{
 use crate::consumer::lock;
 
 /// A problem must last this long to change the status, so that a readiness probe does not flap.
-pub(super) const GRACE: Duration = Duration::from_secs(2);
+pub(crate) const GRACE: Duration = Duration::from_secs(2);
 
 /// A handle that reports the status of a consumer, for example to a readiness probe. You obtain it
 /// from [`Consumer::health`](super::Consumer::health), and it is cheap to clone.
@@ -88,7 +88,7 @@ pub struct Waiting {
 /// A reason why a consumer does not work. If there are several, the status names the first in this
 /// list.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Problem {
+pub(crate) enum Problem {
     Broker,
     /// A message has hit an outage, and none has been committed since.
     Processing,
@@ -135,18 +135,18 @@ impl Health {
         lock(&self.0).waiting
     }
 
-    pub(super) fn set_waiting(&self, waiting: Waiting) {
+    pub(crate) fn set_waiting(&self, waiting: Waiting) {
         self.update(|state| state.waiting = waiting);
     }
 
     /// Sets the status that applies while no problem has lasted for [`GRACE`]. `Stopped` applies
     /// regardless of problems.
-    pub(super) fn set_phase(&self, phase: Status) {
+    pub(crate) fn set_phase(&self, phase: Status) {
         self.update(|state| state.phase = phase);
     }
 
     /// Records a problem. If it is known already, only its reason changes.
-    pub(super) fn report(&self, problem: Problem, reason: impl fmt::Display) {
+    pub(crate) fn report(&self, problem: Problem, reason: impl fmt::Display) {
         let reason = reason.to_string();
         self.update(|state| {
             let since = match state.problems.get(&problem) {
@@ -157,7 +157,7 @@ impl Health {
         });
     }
 
-    pub(super) fn resolve(&self, problem: Problem) {
+    pub(crate) fn resolve(&self, problem: Problem) {
         self.update(|state| {
             state.problems.remove(&problem);
         });

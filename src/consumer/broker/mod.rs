@@ -157,45 +157,30 @@
 //! [`Failure::reject`]: super::Failure::reject
 //! [`Failure::retry_after`]: super::Failure::retry_after
 
-mod admission;
-mod check;
+mod checking;
 mod consumer;
-mod dead_letter;
 mod delivery;
-mod delivery_limit;
-mod dispatcher;
+mod dispatching;
 mod health;
-mod id_source;
 #[cfg(feature = "kafka")]
 mod kafka;
-mod lost_connection;
 mod memory;
-mod names;
 #[cfg(feature = "nats")]
 mod nats;
 mod panics;
-mod pause;
-mod progress;
-mod queue;
 #[cfg(feature = "rabbitmq")]
 mod rabbitmq;
-mod receiver;
-mod retry_limits;
+mod receiving;
+mod retrying;
 mod settings;
-#[cfg(test)]
-mod simulation;
 mod source;
-mod span;
 mod timeouts;
-mod worker;
 
 #[cfg(feature = "nats")]
 pub use async_nats;
 pub use consumer::Consumer;
-pub use dead_letter::{ID_HEADER, REASON_HEADER};
 pub use delivery::{Delivery, RawDelivery};
 pub use health::{Health, Status, Waiting};
-pub use id_source::IdSource;
 #[cfg(feature = "kafka")]
 pub use kafka::{KafkaReceipt, KafkaSource};
 #[cfg(feature = "rabbitmq")]
@@ -207,4 +192,6 @@ pub use nats::{NatsReceipt, NatsSource};
 pub use rabbitmq::{RabbitReceipt, RabbitSource};
 #[cfg(feature = "kafka")]
 pub use rdkafka;
+pub use receiving::id_source::IdSource;
+pub use retrying::dead_letter::{ID_HEADER, REASON_HEADER};
 pub use source::{Demand, Receipt, Received, Source, SourceError};

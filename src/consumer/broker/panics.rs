@@ -10,12 +10,12 @@ use futures_util::FutureExt;
 use crate::consumer::BoxError;
 
 /// Calls a function, and returns its panic as an error.
-pub(super) fn catch<T>(function: impl FnOnce() -> T) -> Result<T, BoxError> {
+pub(crate) fn catch<T>(function: impl FnOnce() -> T) -> Result<T, BoxError> {
     catch_unwind(AssertUnwindSafe(function)).map_err(into_error)
 }
 
 /// Awaits a future, and returns its panic as an error.
-pub(super) async fn catch_async<T>(future: impl Future<Output = T>) -> Result<T, BoxError> {
+pub(crate) async fn catch_async<T>(future: impl Future<Output = T>) -> Result<T, BoxError> {
     AssertUnwindSafe(future)
         .catch_unwind()
         .await

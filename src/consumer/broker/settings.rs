@@ -5,7 +5,10 @@ use std::time::Duration;
 use sqlx::PgPool;
 use tracing::Span;
 
-use super::{delivery::Delivery, id_source::IdSource, retry_limits::RetryPolicy, source::Demand};
+use super::{
+    delivery::Delivery, receiving::id_source::IdSource, retrying::retry_limits::RetryPolicy,
+    source::Demand,
+};
 use crate::consumer::{BoxError, Inbox};
 
 // The methods of `Consumer` document these defaults.
@@ -16,33 +19,33 @@ const DEFAULT_SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(20);
 
 type FindKey = dyn Fn(&Delivery) -> Option<String> + Send + Sync;
 type FindValue = dyn Fn(&Delivery) -> Result<Option<Vec<u8>>, BoxError> + Send + Sync;
-pub(super) type SpanHook = dyn Fn(&Span, &Delivery) + Send + Sync;
+pub(crate) type SpanHook = dyn Fn(&Span, &Delivery) + Send + Sync;
 
 /// The settings of a consumer. The method of `Consumer` that sets one describes it.
-pub(super) struct Settings {
-    pub(super) name: String,
+pub(crate) struct Settings {
+    pub(crate) name: String,
     /// The column that stores the name. The check at the start finds the default one.
-    pub(super) name_column: Option<String>,
+    pub(crate) name_column: Option<String>,
     /// Whether the inbox's key has the name. The check at the start finds that out.
-    pub(super) is_name_in_key: bool,
-    pub(super) inbox: Inbox,
-    pub(super) pool: PgPool,
-    pub(super) id_source: IdSource,
-    pub(super) find_key: Option<Box<FindKey>>,
-    pub(super) columns: Vec<(String, Box<FindValue>)>,
-    pub(super) span_hook: Option<Box<SpanHook>>,
-    pub(super) concurrency: usize,
-    pub(super) demand: Demand,
-    pub(super) batch_size: usize,
-    pub(super) batch_wait: Duration,
-    pub(super) retry: RetryPolicy,
-    pub(super) pause_threshold: Option<usize>,
-    pub(super) timeout: Duration,
-    pub(super) shutdown_timeout: Duration,
+    pub(crate) is_name_in_key: bool,
+    pub(crate) inbox: Inbox,
+    pub(crate) pool: PgPool,
+    pub(crate) id_source: IdSource,
+    pub(crate) find_key: Option<Box<FindKey>>,
+    pub(crate) columns: Vec<(String, Box<FindValue>)>,
+    pub(crate) span_hook: Option<Box<SpanHook>>,
+    pub(crate) concurrency: usize,
+    pub(crate) demand: Demand,
+    pub(crate) batch_size: usize,
+    pub(crate) batch_wait: Duration,
+    pub(crate) retry: RetryPolicy,
+    pub(crate) pause_threshold: Option<usize>,
+    pub(crate) timeout: Duration,
+    pub(crate) shutdown_timeout: Duration,
 }
 
 impl Settings {
-    pub(super) fn new(name: String, inbox: Inbox, pool: PgPool, id_source: IdSource) -> Self {
+    pub(crate) fn new(name: String, inbox: Inbox, pool: PgPool, id_source: IdSource) -> Self {
         let connections = pool.options().get_max_connections() as usize;
         Self {
             name,

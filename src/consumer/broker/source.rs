@@ -1,6 +1,6 @@
 //! The interface between the consumer and a broker.
 
-use super::{delivery::RawDelivery, delivery_limit::DeliveryLimit, health::Health};
+use super::{delivery::RawDelivery, health::Health, retrying::delivery_limit::DeliveryLimit};
 use crate::consumer::BoxError;
 
 /// A connection to a broker, from which a [`Consumer`](super::Consumer) receives messages. To
@@ -113,7 +113,7 @@ pub struct Received<R> {
     pub delivery: RawDelivery,
     /// The handle that acknowledges or dead-letters the message.
     pub receipt: R,
-    pub(super) limit: DeliveryLimit,
+    pub(crate) limit: DeliveryLimit,
 }
 
 impl<R> Received<R> {
@@ -166,7 +166,7 @@ pub enum SourceError {
 
 #[cfg(any(feature = "kafka", feature = "nats", feature = "rabbitmq"))]
 impl SourceError {
-    pub(super) fn permanent(reason: impl Into<BoxError>) -> Self {
+    pub(crate) fn permanent(reason: impl Into<BoxError>) -> Self {
         Self::Permanent(reason.into())
     }
 }

@@ -8,29 +8,29 @@ use tokio::time::timeout;
 use crate::consumer::{BoxError, Error, ErrorKind, Inbox, transaction::Lease};
 
 /// The timeout for short requests to the broker or the database, such as an ack or a BEGIN.
-pub(super) const ANSWER_TIMEOUT: Duration = Duration::from_secs(10);
+pub(crate) const ANSWER_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The timeout for connecting to the broker and subscribing.
-pub(super) const CONNECT_TIMEOUT: Duration = Duration::from_secs(30);
+pub(crate) const CONNECT_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Even an overdue shutdown waits this long for the broker to take back the messages.
 const SHORTEST_DISCONNECT: Duration = Duration::from_secs(2);
 
 /// The timeout for disconnecting from the broker, given what is left of the shutdown timeout.
-pub(super) fn for_disconnect(time_left: Duration) -> Duration {
+pub(crate) fn for_disconnect(time_left: Duration) -> Duration {
     time_left.clamp(SHORTEST_DISCONNECT, ANSWER_TIMEOUT)
 }
 
 /// Begins a transaction. The time limit is the pool's own for a connection, plus
 /// [`ANSWER_TIMEOUT`] for the BEGIN.
-pub(super) async fn begin(inbox: &Inbox, pool: &PgPool) -> Result<Lease, Error> {
+pub(crate) async fn begin(inbox: &Inbox, pool: &PgPool) -> Result<Lease, Error> {
     let acquire_timeout = pool.options().get_acquire_timeout();
     let limit = acquire_timeout.saturating_add(ANSWER_TIMEOUT);
     await_database(limit, inbox.begin(pool)).await
 }
 
 /// Waits for the database. After `limit` it fails with `Unavailable`, which counts as an outage.
-pub(super) async fn await_database<T>(
+pub(crate) async fn await_database<T>(
     limit: Duration,
     request: impl Future<Output = Result<T, Error>>,
 ) -> Result<T, Error> {
@@ -40,13 +40,13 @@ pub(super) async fn await_database<T>(
     }
 }
 
-pub(super) fn database_timeout_error(limit: Duration) -> Error {
+pub(crate) fn database_timeout_error(limit: Duration) -> Error {
     let reason = format!("PostgreSQL did not respond within {limit:?}");
     Error::new(ErrorKind::Unavailable, reason)
 }
 
 /// Waits for the broker's answer to a short request.
-pub(super) async fn await_broker<T>(
+pub(crate) async fn await_broker<T>(
     request: impl Future<Output = Result<T, BoxError>>,
 ) -> Result<T, BoxError> {
     match timeout(ANSWER_TIMEOUT, request).await {

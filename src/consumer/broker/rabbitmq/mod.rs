@@ -17,7 +17,7 @@ use self::{
 };
 use super::{
     delivery::RawDelivery,
-    delivery_limit::{BackOfQueue, DeliveryLimit},
+    retrying::delivery_limit::{BackOfQueue, DeliveryLimit},
     source::{Demand, Receipt, Received, Source, SourceError},
     timeouts::CONNECT_TIMEOUT,
 };

@@ -7,25 +7,27 @@ use tokio::time::{Instant, sleep, timeout};
 use tokio_util::sync::CancellationToken;
 use tracing::{Instrument, Span};
 
-use super::{
-    admission, dead_letter,
-    delivery::Delivery,
-    delivery_limit::DeliveryLimit,
-    health::{Health, Problem},
-    lost_connection, panics,
-    pause::{Attempt, Pause},
-    progress::Progress,
-    queue::Held,
-    retry_limits::Decision,
-    settings::Settings,
-    source::Receipt,
-    span,
-    timeouts::{self, ANSWER_TIMEOUT},
-};
+use super::{progress::Progress, queue::Held, span};
 use crate::consumer::{
     BoxError, Error, ErrorKind, HandlerTransaction, Message, MessageId,
     backoff::Backoff,
     batch::{self, Evidence},
+    broker::{
+        delivery::Delivery,
+        health::{Health, Problem},
+        panics,
+        receiving::admission,
+        retrying::{
+            dead_letter,
+            delivery_limit::DeliveryLimit,
+            lost_connection,
+            pause::{Attempt, Pause},
+            retry_limits::Decision,
+        },
+        settings::Settings,
+        source::Receipt,
+        timeouts::{self, ANSWER_TIMEOUT},
+    },
     inbox::Committed,
     lock,
     retry_rules::Blame,
@@ -36,23 +38,23 @@ use crate::consumer::{
 const RECONNECT_PAUSE: Duration = Duration::from_millis(100);
 
 /// Makes the attempts of one run. Several of them are in progress at once.
-pub(super) struct Worker<'a> {
-    pub(super) settings: &'a Settings,
-    pub(super) health: &'a Health,
-    pub(super) progress: &'a Progress,
-    pub(super) stopping: &'a CancellationToken,
+pub(crate) struct Worker<'a> {
+    pub(crate) settings: &'a Settings,
+    pub(crate) health: &'a Health,
+    pub(crate) progress: &'a Progress,
+    pub(crate) stopping: &'a CancellationToken,
     /// The broker's name in spans.
-    pub(super) system: &'static str,
-    pub(super) pause: Mutex<Pause>,
+    pub(crate) system: &'static str,
+    pub(crate) pause: Mutex<Pause>,
     /// Why the dead letter of a message was not stored, by the message's number. The dispatcher
     /// reports these to the health, and removes those of the messages that it no longer holds.
-    pub(super) refused_dead_letters: Mutex<BTreeMap<u64, String>>,
+    pub(crate) refused_dead_letters: Mutex<BTreeMap<u64, String>>,
     /// When a stuck message was last logged, or else when the run began.
-    pub(super) stuck_logged_at: Mutex<Instant>,
+    pub(crate) stuck_logged_at: Mutex<Instant>,
 }
 
 /// How an attempt has ended.
-pub(super) enum Ending {
+pub(crate) enum Ending {
     /// The batch is done and can be acknowledged. The connection can be reused for the next batch.
     Settled(Option<Lease>),
     /// The batch returns to the consumer's in-memory queue, to be tried again.
@@ -86,7 +88,7 @@ impl Worker<'_> {
     /// 1. A message whose dead letter could not be stored is published again.
     /// 2. A message without an inbox row fails, unless the row can be built now.
     /// 3. Any other batch is processed in a transaction.
-    pub(super) async fn attempt<R, F>(
+    pub(crate) async fn attempt<R, F>(
         &self,
         batch: &mut [Held<R>],
         attempt: Attempt,

@@ -3,15 +3,18 @@
 use futures_util::{Stream, stream};
 use tokio::time::{sleep, timeout};
 
-use super::{
-    health::{Health, Problem, Status},
-    progress::Progress,
-    source::{Demand, Received, Source, SourceError},
-    timeouts::CONNECT_TIMEOUT,
+use crate::consumer::{
+    Error, ErrorKind,
+    backoff::Backoff,
+    broker::{
+        dispatching::progress::Progress,
+        health::{Health, Problem, Status},
+        source::{Demand, Received, Source, SourceError},
+        timeouts::CONNECT_TIMEOUT,
+    },
 };
-use crate::consumer::{Error, ErrorKind, backoff::Backoff};
 
-pub(super) struct Receiver<'a, S> {
+pub(crate) struct Receiver<'a, S> {
     source: &'a mut S,
     demand: Demand,
     health: &'a Health,
@@ -24,7 +27,7 @@ pub(super) struct Receiver<'a, S> {
 }
 
 impl<'a, S: Source> Receiver<'a, S> {
-    pub(super) fn new(
+    pub(crate) fn new(
         source: &'a mut S,
         demand: Demand,
         health: &'a Health,
@@ -43,7 +46,7 @@ impl<'a, S: Source> Receiver<'a, S> {
 
     /// Returns the deliveries as a stream. A stream keeps its call to the source in progress, so
     /// `select!` cannot cancel that call and lose a message.
-    pub(super) fn into_stream(self) -> impl Stream<Item = Result<Received<S::Receipt>, Error>> {
+    pub(crate) fn into_stream(self) -> impl Stream<Item = Result<Received<S::Receipt>, Error>> {
         stream::try_unfold(self, |mut receiver| async move {
             let next = receiver.receive().await?;
             Ok(next.map(|received| (received, receiver)))

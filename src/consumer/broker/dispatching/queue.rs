@@ -10,14 +10,19 @@ use std::{
 
 use tokio::time::Instant;
 
-use super::{
-    delivery::RawDelivery,
-    delivery_limit::DeliveryLimit,
-    pause::{Attempt, FailedMessage, Identity},
-    retry_limits::History,
-    source::{Receipt, Received},
+use crate::consumer::{
+    Error, Message, MessageId,
+    backoff::LONGEST_WAIT,
+    broker::{
+        delivery::RawDelivery,
+        retrying::{
+            delivery_limit::DeliveryLimit,
+            pause::{Attempt, FailedMessage, Identity},
+            retry_limits::History,
+        },
+        source::{Receipt, Received},
+    },
 };
-use crate::consumer::{Error, Message, MessageId, backoff::LONGEST_WAIT};
 
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 enum Lane {
@@ -27,51 +32,51 @@ enum Lane {
 }
 
 /// A message that is about to enter the queue.
-pub(super) struct Arrival<R> {
-    pub(super) received: Received<R>,
-    pub(super) id: Option<MessageId>,
-    pub(super) ordering_key: Option<Vec<u8>>,
+pub(crate) struct Arrival<R> {
+    pub(crate) received: Received<R>,
+    pub(crate) id: Option<MessageId>,
+    pub(crate) ordering_key: Option<Vec<u8>>,
     /// False if the message has no id, or if the function for its ordering key has panicked.
-    pub(super) has_place_in_order: bool,
+    pub(crate) has_place_in_order: bool,
     /// The row to insert into the inbox, or the error for which the message has none.
-    pub(super) message: Result<Message, Error>,
+    pub(crate) message: Result<Message, Error>,
 }
 
 /// A message that was received but is not yet processed or dead-lettered.
-pub(super) struct Held<R> {
-    pub(super) delivery: RawDelivery,
-    pub(super) receipt: R,
-    pub(super) limit: DeliveryLimit,
+pub(crate) struct Held<R> {
+    pub(crate) delivery: RawDelivery,
+    pub(crate) receipt: R,
+    pub(crate) limit: DeliveryLimit,
     /// `None` if the message has no valid id.
-    pub(super) id: Option<MessageId>,
+    pub(crate) id: Option<MessageId>,
     /// False if the message has no id, or if the function for its ordering key has panicked.
-    pub(super) has_place_in_order: bool,
+    pub(crate) has_place_in_order: bool,
     /// The row to insert into the inbox, or the error for which the message has none.
-    pub(super) message: Result<Message, Error>,
+    pub(crate) message: Result<Message, Error>,
     /// Set once the message must be dead-lettered. Its next attempt publishes the dead letter.
-    pub(super) dead_letter_reason: Option<Error>,
+    pub(crate) dead_letter_reason: Option<Error>,
     /// The size of the largest batch that this message may join. It shrinks after a batch fails.
-    pub(super) max_batch: usize,
-    pub(super) history: History,
+    pub(crate) max_batch: usize,
+    pub(crate) history: History,
     /// When the message may be processed: its arrival time, or the end of its pause before a retry.
     due: Instant,
     lane: Lane,
     /// The place of the message in the order of arrival.
-    pub(super) number: u64,
+    pub(crate) number: u64,
 }
 
 impl<R> Held<R> {
-    pub(super) fn delay(&mut self, now: Instant, wait: Duration) {
+    pub(crate) fn delay(&mut self, now: Instant, wait: Duration) {
         self.due = now + wait.min(LONGEST_WAIT);
     }
 
     /// Whether the message has not had to wait for a retry yet.
-    pub(super) fn is_untried(&self) -> bool {
+    pub(crate) fn is_untried(&self) -> bool {
         self.history.retries == 0
     }
 
     /// Describes the message for the pause, after this attempt at it has failed.
-    pub(super) fn as_failed(&self, attempt: Attempt) -> FailedMessage {
+    pub(crate) fn as_failed(&self, attempt: Attempt) -> FailedMessage {
         FailedMessage {
             number: self.number,
             identity: self.identity(),
@@ -92,7 +97,7 @@ impl<R> Held<R> {
         }
     }
 
-    pub(super) fn is_revoked(&self) -> bool
+    pub(crate) fn is_revoked(&self) -> bool
     where
         R: Receipt,
     {
@@ -101,7 +106,7 @@ impl<R> Held<R> {
 }
 
 /// Each lane is either ready, asleep, or blocked by a batch that is being processed.
-pub(super) struct Queue<R> {
+pub(crate) struct Queue<R> {
     lanes: HashMap<Lane, VecDeque<Held<R>>>,
     /// The lanes whose first message is due, in the order in which they are served.
     ready: VecDeque<Lane>,
@@ -120,7 +125,7 @@ pub(super) struct Queue<R> {
 }
 
 impl<R: Receipt> Queue<R> {
-    pub(super) fn new(batch_size: usize) -> Self {
+    pub(crate) fn new(batch_size: usize) -> Self {
         Self {
             lanes: HashMap::new(),
             ready: VecDeque::new(),
@@ -135,37 +140,37 @@ impl<R: Receipt> Queue<R> {
     }
 
     /// The number of messages, including those that are being processed.
-    pub(super) fn len(&self) -> usize {
+    pub(crate) fn len(&self) -> usize {
         self.arrivals.len()
     }
 
-    pub(super) fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.arrivals.is_empty()
     }
 
     /// Whether the message with this number is still queued or being processed.
-    pub(super) fn holds(&self, number: u64) -> bool {
+    pub(crate) fn holds(&self, number: u64) -> bool {
         self.arrivals.contains_key(&number)
     }
 
     /// The size of all payloads, including those that are being processed.
-    pub(super) fn bytes(&self) -> usize {
+    pub(crate) fn bytes(&self) -> usize {
         self.bytes
     }
 
-    pub(super) fn age_of_oldest(&self) -> Duration {
+    pub(crate) fn age_of_oldest(&self) -> Duration {
         match self.arrivals.first_key_value() {
             Some((_, arrived_at)) => arrived_at.elapsed(),
             None => Duration::ZERO,
         }
     }
 
-    pub(super) fn time_since_last_arrival(&self) -> Duration {
+    pub(crate) fn time_since_last_arrival(&self) -> Duration {
         self.last_arrival.elapsed()
     }
 
     /// Adds a message at the end of its lane.
-    pub(super) fn push(&mut self, arrival: Arrival<R>) {
+    pub(crate) fn push(&mut self, arrival: Arrival<R>) {
         let now = Instant::now();
         self.last_number += 1;
         self.waiting += 1;
@@ -208,7 +213,7 @@ impl<R: Receipt> Queue<R> {
 
     /// Returns when the next batch can be ready, because a retry is due or `batch_wait` is over.
     /// The arguments are those of [`Queue::take`].
-    pub(super) fn next_deadline(
+    pub(crate) fn next_deadline(
         &self,
         batch_wait: Duration,
         retries_from: Option<Instant>,
@@ -224,7 +229,7 @@ impl<R: Receipt> Queue<R> {
     /// Removes the next batch, if one may start. `retries_from` is set during a pause. Later
     /// messages with the same keys are blocked until [`Queue::mark_settled`] or
     /// [`Queue::put_back`].
-    pub(super) fn take(
+    pub(crate) fn take(
         &mut self,
         batch_wait: Duration,
         retries_from: Option<Instant>,
@@ -239,7 +244,7 @@ impl<R: Receipt> Queue<R> {
     }
 
     /// Describes the attempt that begins now at a batch from [`Queue::take`].
-    pub(super) fn begin_attempt(&self, batch: &[Held<R>], is_prefetch_full: bool) -> Attempt {
+    pub(crate) fn begin_attempt(&self, batch: &[Held<R>], is_prefetch_full: bool) -> Attempt {
         let has_followers = |held: &Held<R>| {
             let followers = self.lanes.get(&held.lane);
             followers.is_some_and(|followers| !followers.is_empty())
@@ -252,7 +257,7 @@ impl<R: Receipt> Queue<R> {
     }
 
     /// Marks a batch as done, which unblocks the next messages with the same ordering keys.
-    pub(super) fn mark_settled(&mut self, batch: &[Held<R>]) {
+    pub(crate) fn mark_settled(&mut self, batch: &[Held<R>]) {
         for held in batch {
             self.remove_from_totals(held);
         }
@@ -262,7 +267,7 @@ impl<R: Receipt> Queue<R> {
     }
 
     /// Returns a failed batch to the queue, ahead of later messages with the same ordering keys.
-    pub(super) fn put_back(&mut self, batch: Vec<Held<R>>) {
+    pub(crate) fn put_back(&mut self, batch: Vec<Held<R>>) {
         let lanes = lanes_of(&batch);
         let has_revoked = batch.iter().any(Held::is_revoked);
 
@@ -283,7 +288,7 @@ impl<R: Receipt> Queue<R> {
     }
 
     /// Drops the queued messages that the broker has taken back after a disconnect or a rebalance.
-    pub(super) fn drop_revoked(&mut self) {
+    pub(crate) fn drop_revoked(&mut self) {
         let mut revoked = Vec::new();
         for messages in self.lanes.values_mut() {
             if messages.iter().any(Held::is_revoked) {

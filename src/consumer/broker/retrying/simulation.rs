@@ -14,13 +14,17 @@ use futures_util::FutureExt;
 use tokio::time::{Instant, advance};
 
 use super::{
-    delivery::RawDelivery,
     pause::{Attempt, Pause},
-    queue::{Arrival, Held, Queue},
     retry_limits::{Decision, RetryPolicy},
-    source::{Receipt, Received},
 };
-use crate::consumer::{BoxError, Error, ErrorKind, Message, MessageId, batch};
+use crate::consumer::{
+    BoxError, Error, ErrorKind, Message, MessageId, batch,
+    broker::{
+        delivery::RawDelivery,
+        dispatching::queue::{Arrival, Held, Queue},
+        source::{Receipt, Received},
+    },
+};
 
 const CONCURRENCY: usize = 10;
 const SECOND: Duration = Duration::from_secs(1);

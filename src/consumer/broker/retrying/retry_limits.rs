@@ -13,15 +13,15 @@ use crate::consumer::{Error, ErrorKind, backoff::Backoff, retry_rules::Blame};
 const FREE_DISCONNECTS: u32 = 8;
 
 /// The user's limits for retries.
-pub(super) struct RetryPolicy {
-    pub(super) attempts: u32,
-    pub(super) backoff: Backoff,
-    pub(super) patience: Duration,
+pub(crate) struct RetryPolicy {
+    pub(crate) attempts: u32,
+    pub(crate) backoff: Backoff,
+    pub(crate) patience: Duration,
 }
 
 /// The next step for a message that has failed.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) enum Decision {
+pub(crate) enum Decision {
     Retry { after: Duration, uses_attempt: bool },
     DeadLetter,
 }
@@ -48,7 +48,7 @@ impl RetryPolicy {
     ///    dead-letters the message, unless the pause needs the message's room.
     /// 4. A postponed message waits as long as the handler has requested.
     /// 5. In every other case the message is retried after the backoff.
-    pub(super) fn decide(
+    pub(crate) fn decide(
         &self,
         history: &mut History,
         error: &Error,
@@ -92,9 +92,9 @@ impl RetryPolicy {
 
 /// The failures of one message since the broker delivered it.
 #[derive(Default)]
-pub(super) struct History {
+pub(crate) struct History {
     /// The number of retries for any reason, including outages. It determines the backoff.
-    pub(super) retries: u32,
+    pub(crate) retries: u32,
     /// The number of failures that count towards dead-lettering the message. Outages do not.
     used_attempts: u32,
     /// The number of consecutive attempts at this message that lost their database connection.
@@ -115,7 +115,7 @@ struct LastFailure {
 
 impl History {
     /// Records a failure. `processed` is the number of messages that the consumer has processed.
-    pub(super) fn record_failure(
+    pub(crate) fn record_failure(
         &mut self,
         error: &Error,
         processed: usize,
@@ -151,18 +151,18 @@ impl History {
     }
 
     /// Whether the message or its handler may have caused this error, which has been recorded.
-    pub(super) fn may_be_at_fault(&self, error: &Error) -> bool {
+    pub(crate) fn may_be_at_fault(&self, error: &Error) -> bool {
         let crashes_its_session = error.is_connection_lost && self.disconnects > FREE_DISCONNECTS;
         Blame::of(error.kind) == Blame::Message || crashes_its_session
     }
 
     /// The time since the message's first failure.
-    pub(super) fn failing_for(&self, now: Instant) -> Duration {
+    pub(crate) fn failing_for(&self, now: Instant) -> Duration {
         self.first_failed_at.map_or(Duration::ZERO, |at| now - at)
     }
 
     /// Whether the last recorded failure had the same kind as this error.
-    pub(super) fn is_repeated(&self, error: &Error) -> bool {
+    pub(crate) fn is_repeated(&self, error: &Error) -> bool {
         self.last_failure
             .is_some_and(|last| last.kind == error.kind)
     }

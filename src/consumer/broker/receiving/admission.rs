@@ -1,20 +1,21 @@
 //! Finds the id, the ordering key and the inbox row of a delivery. If one of the user's functions
 //! fails or panics, the message is queued with that error, and the run goes on.
 
-use super::{
-    dead_letter,
-    delivery::{Delivery, RawDelivery},
-    delivery_limit::DeliveryLimit,
-    panics,
-    queue::{Arrival, Held},
-    settings::Settings,
-    source::Received,
+use crate::consumer::{
+    BoxError, Error, ErrorKind, Failure, Message, MessageId,
+    broker::{
+        delivery::{Delivery, RawDelivery},
+        dispatching::queue::{Arrival, Held},
+        panics,
+        retrying::{dead_letter, delivery_limit::DeliveryLimit},
+        settings::Settings,
+        source::Received,
+    },
 };
-use crate::consumer::{BoxError, Error, ErrorKind, Failure, Message, MessageId};
 
 /// Prepares a message for the queue. One that must not reach the handler is queued too, with the
 /// error for which it is rejected.
-pub(super) fn admit<R>(settings: &Settings, received: Received<R>) -> Arrival<R> {
+pub(crate) fn admit<R>(settings: &Settings, received: Received<R>) -> Arrival<R> {
     let mut arrival = to_arrival(settings, received);
     if let DeliveryLimit::Reached = arrival.received.limit {
         // This is final even during a pause, because the broker is about to drop the message.
@@ -30,7 +31,7 @@ pub(super) fn admit<R>(settings: &Settings, received: Received<R>) -> Arrival<R>
 ///
 /// A message whose ordering key is unknown keeps its error too. It has no place in the order, so
 /// later messages with its key may have been processed already.
-pub(super) fn rebuild_failed_row<R>(settings: &Settings, held: &mut Held<R>) {
+pub(crate) fn rebuild_failed_row<R>(settings: &Settings, held: &mut Held<R>) {
     if let Err(error) = &held.message
         && !error.is_final_rejection()
         && held.has_place_in_order

@@ -4,8 +4,10 @@ use std::{io, time::Duration};
 
 use sqlx::{PgPool, Row};
 
-use super::timeouts::{self, ANSWER_TIMEOUT};
-use crate::consumer::{Error, ErrorKind};
+use crate::consumer::{
+    Error, ErrorKind,
+    broker::timeouts::{self, ANSWER_TIMEOUT},
+};
 
 /// The shortest time limit after which the server ends a session, in milliseconds. It is null if
 /// there is no limit.
@@ -21,7 +23,7 @@ const SESSION_LIMIT_QUERY: &str = "select min(nullif(setting::int, 0)) from pg_c
 ///    and sqlx then reads nothing more. A postponement, and a commit that may have succeeded, are
 ///    never blamed on the handler.
 /// 3. Otherwise the error stays as it is.
-pub(super) async fn diagnose(pool: &PgPool, mut error: Error, duration: Duration) -> Error {
+pub(crate) async fn diagnose(pool: &PgPool, mut error: Error, duration: Duration) -> Error {
     let Ok(limit) = timeouts::await_database(ANSWER_TIMEOUT, read_session_limit(pool)).await else {
         error.is_connection_lost = false;
         return error;

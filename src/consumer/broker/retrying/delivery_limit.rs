@@ -9,7 +9,7 @@ use crate::consumer::BoxError;
 
 #[derive(Debug)]
 #[cfg_attr(not(feature = "rabbitmq"), allow(dead_code))]
-pub(super) enum DeliveryLimit {
+pub(crate) enum DeliveryLimit {
     /// The queue has no limit, or the message has not returned often.
     Far,
     /// If the message has to wait, it is copied to the back of its queue, which resets its count.
@@ -19,7 +19,7 @@ pub(super) enum DeliveryLimit {
 }
 
 /// Publishes a copy of one message to the queue that it came from.
-pub(super) trait BackOfQueue: fmt::Debug + Send + Sync {
+pub(crate) trait BackOfQueue: fmt::Debug + Send + Sync {
     /// Adds the headers to the copy, and waits for the broker's confirmation.
     fn publish<'a>(
         &'a self,

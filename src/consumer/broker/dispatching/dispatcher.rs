@@ -11,17 +11,23 @@ use futures_util::{
 use tokio::time::{Instant, interval, sleep_until};
 
 use super::{
-    admission,
-    delivery::Delivery,
-    health::{GRACE, Health, Problem, Waiting},
-    pause::Attempt,
     queue::{Held, Queue},
-    settings::Settings,
-    source::{Receipt, Received},
-    timeouts,
     worker::{Ending, Worker},
 };
-use crate::consumer::{BoxError, Error, HandlerTransaction, lock, transaction::Lease};
+use crate::consumer::{
+    BoxError, Error, HandlerTransaction,
+    broker::{
+        delivery::Delivery,
+        health::{GRACE, Health, Problem, Waiting},
+        receiving::admission,
+        retrying::pause::Attempt,
+        settings::Settings,
+        source::{Receipt, Received},
+        timeouts,
+    },
+    lock,
+    transaction::Lease,
+};
 
 /// A busy consumer returns its connection to the pool after this long, so others are not starved.
 const LEASE_TIME: Duration = Duration::from_millis(100);
@@ -30,7 +36,7 @@ const LEASE_TIME: Duration = Duration::from_millis(100);
 const SWEEP_INTERVAL: Duration = Duration::from_millis(250);
 
 /// Owns the messages that a run has received, and hands them to the worker in batches.
-pub(super) struct Dispatcher<'a, R> {
+pub(crate) struct Dispatcher<'a, R> {
     worker: &'a Worker<'a>,
     settings: &'a Settings,
     health: &'a Health,
@@ -47,7 +53,7 @@ pub(super) struct Dispatcher<'a, R> {
 }
 
 impl<'a, R: Receipt> Dispatcher<'a, R> {
-    pub(super) fn new(worker: &'a Worker<'a>) -> Self {
+    pub(crate) fn new(worker: &'a Worker<'a>) -> Self {
         let settings = worker.settings;
         Self {
             worker,
@@ -66,7 +72,7 @@ impl<'a, R: Receipt> Dispatcher<'a, R> {
     ///
     /// Each turn of the loop starts as many batches as it may, and then waits for one event.
     /// Attempts and acks are futures of this task, so they advance only during that wait.
-    pub(super) async fn run<F>(
+    pub(crate) async fn run<F>(
         mut self,
         deliveries: impl Stream<Item = Result<Received<R>, Error>>,
         handler: impl FnOnce(HandlerTransaction, Delivery) -> F + Clone,

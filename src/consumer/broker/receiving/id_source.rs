@@ -2,8 +2,7 @@
 
 use std::{fmt, sync::Arc};
 
-use super::delivery::RawDelivery;
-use crate::consumer::MessageId;
+use crate::consumer::{MessageId, broker::delivery::RawDelivery};
 
 type Find = dyn Fn(&RawDelivery) -> Option<MessageId> + Send + Sync;
 
@@ -87,7 +86,7 @@ impl IdSource {
     }
 
     /// The error text for a message in which this source finds no id. It quotes no header value.
-    pub(super) fn missing_id_reason(&self) -> String {
+    pub(crate) fn missing_id_reason(&self) -> String {
         format!(
             "no valid message id was found in {}; check the consumer's IdSource, or add a \
              fallback with IdSource::or",

@@ -4,17 +4,17 @@
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 #[derive(Default)]
-pub(super) struct Progress {
+pub(crate) struct Progress {
     processed: AtomicUsize,
 }
 
 impl Progress {
     /// How many handlers have committed. Duplicates do not count.
-    pub(super) fn processed(&self) -> usize {
+    pub(crate) fn processed(&self) -> usize {
         self.processed.load(Ordering::Relaxed)
     }
 
-    pub(super) fn add_processed(&self, messages: usize) {
+    pub(crate) fn add_processed(&self, messages: usize) {
         self.processed.fetch_add(messages, Ordering::Relaxed);
     }
 }

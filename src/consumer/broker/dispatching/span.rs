@@ -2,11 +2,13 @@
 
 use tracing::{Span, field::Empty};
 
-use super::{delivery::Delivery, panics, settings::SpanHook};
-use crate::consumer::ErrorKind;
+use crate::consumer::{
+    ErrorKind,
+    broker::{delivery::Delivery, panics, settings::SpanHook},
+};
 
 /// Creates the span, and passes it to the user's hook. `system` is the name of the broker.
-pub(super) fn for_attempt(system: &str, delivery: &Delivery, hook: Option<&SpanHook>) -> Span {
+pub(crate) fn for_attempt(system: &str, delivery: &Delivery, hook: Option<&SpanHook>) -> Span {
     let span = tracing::info_span!(
         parent: None,
         "process",
@@ -32,14 +34,14 @@ pub(super) fn for_attempt(system: &str, delivery: &Delivery, hook: Option<&SpanH
 
 /// Records in each span of a batch whether its message is a duplicate. `new_indexes` has the
 /// indexes of the other messages, in ascending order.
-pub(super) fn record_duplicates(spans: &[Span], new_indexes: &[usize]) {
+pub(crate) fn record_duplicates(spans: &[Span], new_indexes: &[usize]) {
     for (index, span) in spans.iter().enumerate() {
         let is_duplicate = new_indexes.binary_search(&index).is_err();
         span.record("inboxd.duplicate", is_duplicate);
     }
 }
 
-pub(super) fn record_failure(spans: &[Span], kind: ErrorKind) {
+pub(crate) fn record_failure(spans: &[Span], kind: ErrorKind) {
     for span in spans {
         span.record("error.type", kind.label());
         span.record("otel.status_code", "error");

@@ -29,7 +29,7 @@ use crate::consumer::{
 ///    each longest backoff.
 ///
 /// So the pause can postpone a dead letter, but never causes one sooner than normal retries would.
-pub(super) struct Pause {
+pub(crate) struct Pause {
     /// `None` if the pause is turned off.
     threshold: Option<usize>,
     backoff: Backoff,
@@ -61,7 +61,7 @@ struct Round {
 
 /// Tells messages apart, so that the redeliveries of a few bad ones cannot start a pause.
 #[derive(PartialEq, Eq, Hash)]
-pub(super) enum Identity {
+pub(crate) enum Identity {
     Known(Message),
     /// A message with neither an id nor a position has only its number in the queue.
     Unknown(u64),
@@ -69,25 +69,25 @@ pub(super) enum Identity {
 
 /// The circumstances in which an attempt at a message or a batch began.
 #[derive(Clone, Copy)]
-pub(super) struct Attempt {
-    pub(super) started_at: Instant,
+pub(crate) struct Attempt {
+    pub(crate) started_at: Instant,
     /// Whether none of its messages has failed before.
-    pub(super) is_first: bool,
+    pub(crate) is_first: bool,
     /// Whether the prefetch is full, or later messages with the same ordering key are waiting.
-    pub(super) blocks_others: bool,
+    pub(crate) blocks_others: bool,
 }
 
 /// A message whose attempt has failed.
-pub(super) struct FailedMessage {
+pub(crate) struct FailedMessage {
     /// Its number in the queue.
-    pub(super) number: u64,
-    pub(super) identity: Identity,
-    pub(super) attempt: Attempt,
+    pub(crate) number: u64,
+    pub(crate) identity: Identity,
+    pub(crate) attempt: Attempt,
 }
 
 /// What the pause requires for a message that has failed.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) enum Effect {
+pub(crate) enum Effect {
     None,
     /// The failure uses up an attempt although the consumer is paused.
     UseAttempt,
@@ -95,7 +95,7 @@ pub(super) enum Effect {
 }
 
 impl Pause {
-    pub(super) fn new(threshold: Option<usize>, backoff: Backoff) -> Self {
+    pub(crate) fn new(threshold: Option<usize>, backoff: Backoff) -> Self {
         Self {
             threshold,
             backoff,
@@ -109,25 +109,25 @@ impl Pause {
     }
 
     /// The time before which no retry may begin. `None` if the consumer is not paused.
-    pub(super) fn retries_from(&self) -> Option<Instant> {
+    pub(crate) fn retries_from(&self) -> Option<Instant> {
         match &self.state {
             State::Running(_) => None,
             State::Paused(round) => Some(round.begins_at),
         }
     }
 
-    pub(super) fn is_paused(&self) -> bool {
+    pub(crate) fn is_paused(&self) -> bool {
         self.retries_from().is_some()
     }
 
     /// Whether the consumer was paused at any time from `start` until now.
-    pub(super) fn was_paused_since(&self, start: Instant) -> bool {
+    pub(crate) fn was_paused_since(&self, start: Instant) -> bool {
         self.is_paused() || self.ended_at.is_some_and(|ended_at| ended_at > start)
     }
 
     /// Records a failure that the message or its handler may have caused. `is_hopeless` says
     /// whether it would dead-letter the message if there were no pause.
-    pub(super) fn record_failure(
+    pub(crate) fn record_failure(
         &mut self,
         failed: FailedMessage,
         is_hopeless: bool,
@@ -174,7 +174,7 @@ impl Pause {
 
     /// Records a commit, and ends the pause. Call it only if a handler has run: a duplicate proves
     /// nothing about the handler.
-    pub(super) fn record_commit(&mut self, attempt: Attempt, now: Instant) {
+    pub(crate) fn record_commit(&mut self, attempt: Attempt, now: Instant) {
         let was_paused = self.is_paused();
         self.state = State::Running(HashSet::new());
         self.has_retry_committed |= !attempt.is_first;
@@ -199,7 +199,7 @@ impl Pause {
     ///
     /// A service that degrades before it fails makes good messages suspect. If no new message
     /// arrives to start a pause, only this limit protects them.
-    pub(super) fn permit_dead_letter(&mut self, now: Instant) -> bool {
+    pub(crate) fn permit_dead_letter(&mut self, now: Instant) -> bool {
         let Some(threshold) = self.threshold else {
             return true;
         };
@@ -215,7 +215,7 @@ impl Pause {
     }
 
     /// Forgets the messages that the consumer no longer holds.
-    pub(super) fn retain_messages(&mut self, is_held: impl Fn(u64) -> bool) {
+    pub(crate) fn retain_messages(&mut self, is_held: impl Fn(u64) -> bool) {
         self.candidates.retain(|number, _| is_held(*number));
         self.suspects.retain(|number| is_held(*number));
     }

@@ -1,8 +1,7 @@
 //! The headers of dead letters. They preserve the original topic, position and timestamp, so that a
 //! replayed message gets its original id with any `IdSource`.
 
-use super::delivery::RawDelivery;
-use crate::consumer::{Error, MessageId};
+use crate::consumer::{Error, MessageId, broker::delivery::RawDelivery};
 
 /// The name of the dead-letter header that says why the message was dead-lettered. Its value is the
 /// text of the error, on one line and truncated to 1,000 bytes.
@@ -21,7 +20,7 @@ const TIMESTAMP: &str = "inboxd-timestamp";
 const MAX_HEADER_BYTES: usize = 1_000;
 
 /// The headers that a dead letter gets in addition to those of its message.
-pub(super) fn headers(
+pub(crate) fn headers(
     id: Option<&MessageId>,
     delivery: &RawDelivery,
     reason: &Error,
@@ -36,7 +35,7 @@ pub(super) fn headers(
 }
 
 /// The headers with which a copy of the message keeps its identity.
-pub(super) fn identity_headers(
+pub(crate) fn identity_headers(
     id: Option<&MessageId>,
     delivery: &RawDelivery,
 ) -> Vec<(&'static str, String)> {
@@ -62,7 +61,7 @@ fn fits_in_header(text: &str) -> bool {
 
 /// Restores the original topic, position and timestamp of a replayed dead letter. Their headers are
 /// removed, or a handler that forwards headers would give another message the same identity.
-pub(super) fn restore_identity(delivery: &mut RawDelivery) {
+pub(crate) fn restore_identity(delivery: &mut RawDelivery) {
     let Some(topic) = delivery.header(TOPIC) else {
         return;
     };

@@ -3,15 +3,14 @@
 
 use sqlx::PgConnection;
 
-use super::settings::Settings;
-use crate::consumer::{Error, ErrorKind};
+use crate::consumer::{Error, ErrorKind, broker::settings::Settings};
 
-const CAN_REGISTER: &str = include_str!("../../../sql/consumer/can_register.sql");
+const CAN_REGISTER: &str = include_str!("../../../../sql/consumer/can_register.sql");
 const REGISTER: &str = "select inboxd.register_consumer($1::text::regclass, $2)";
 
 /// The mechanism that keeps other services from skipping a consumer's messages.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) enum Protection {
+pub(crate) enum Protection {
     NameInKey,
     Registered,
     /// inboxd has not set up the database, so there is no place for the name.
@@ -20,7 +19,7 @@ pub(super) enum Protection {
 
 /// Registers the consumer's name, unless the inbox's key has it. Fails if another consumer is
 /// registered for the inbox, or if the role may not register.
-pub(super) async fn register(
+pub(crate) async fn register(
     settings: &Settings,
     connection: &mut PgConnection,
 ) -> Result<Protection, Error> {

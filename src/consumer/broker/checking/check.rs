@@ -6,13 +6,17 @@ use std::{collections::BTreeSet, time::Duration};
 use sqlx::{PgConnection, PgPool};
 use tokio::time::sleep;
 
-use super::{
-    health::{Health, Problem},
-    names::{self, Protection},
-    settings::Settings,
-    timeouts::{self, ANSWER_TIMEOUT},
+use super::names::{self, Protection};
+use crate::consumer::{
+    Error, ErrorKind,
+    backoff::Backoff,
+    broker::{
+        health::{Health, Problem},
+        settings::Settings,
+        timeouts::{self, ANSWER_TIMEOUT},
+    },
+    retry_rules::Blame,
 };
-use crate::consumer::{Error, ErrorKind, backoff::Backoff, retry_rules::Blame};
 
 const STATEMENT_TIMEOUT_QUERY: &str =
     "select setting::int from pg_catalog.pg_settings where name = 'statement_timeout'";
@@ -26,7 +30,7 @@ const DEFAULT_NAME_COLUMN: &str = "consumer";
 /// Waits until the database is reachable, and checks the inbox's key, columns and privileges.
 /// Completes the settings with what it finds. A temporary error is reported to `health` and
 /// retried without limit. Any other error is returned.
-pub(super) async fn wait_for_inbox(settings: &mut Settings, health: &Health) -> Result<(), Error> {
+pub(crate) async fn wait_for_inbox(settings: &mut Settings, health: &Health) -> Result<(), Error> {
     let mut failures = 0;
     while let Err(error) = check_at_start(settings).await {
         let is_temporary =
@@ -45,7 +49,7 @@ pub(super) async fn wait_for_inbox(settings: &mut Settings, health: &Health) -> 
 /// Checks the database for as long as the consumer runs, so that an idle one reports an outage too.
 /// Returns only if the consumer is misconfigured, which must end the run. Other errors are reported
 /// to `health`.
-pub(super) async fn watch_database(settings: &Settings, health: &Health) -> Error {
+pub(crate) async fn watch_database(settings: &Settings, health: &Health) -> Error {
     loop {
         sleep(CHECK_INTERVAL).await;
         match check_while_running(settings).await {

@@ -1,0 +1,8 @@
+//! The second stage of a message: it waits in the queue, is processed in a transaction, and is
+//! acknowledged.
+
+pub(super) mod dispatcher;
+pub(super) mod progress;
+pub(super) mod queue;
+pub(super) mod span;
+pub(super) mod worker;

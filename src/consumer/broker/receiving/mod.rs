@@ -1,0 +1,5 @@
+//! The first stage of a message: it is taken from the broker, and gets its id and ordering key.
+
+pub(super) mod admission;
+pub(super) mod id_source;
+pub(super) mod receiver;
