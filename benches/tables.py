@@ -130,7 +130,7 @@ class ByHand(Table):
         server.sql(f"create schema {self.schema}", table=self)
         server.sql_file(RECIPES / f"{self.schema}.sql", self)
         self.clean_at_night(server, retention)
-        self.check_exactness(server)
+        self.check_uniqueness(server)
 
     def clean_at_night(self, server, retention):
         server.sql_file(RECIPES / "daily.sql", self, retention=retention)
@@ -140,7 +140,7 @@ class ByHand(Table):
         return ("set session_replication_role = replica", *super().fill(first, end, order),
                 "reset session_replication_role")
 
-    def check_exactness(self, server):
+    def check_uniqueness(self, server):
         """Four clients send the same messages at once, two of them into tomorrow."""
         messages, script = 50, server.folder / "same_messages"
         script.write_text(f"""

@@ -1,4 +1,5 @@
--- find_clashes: some values that a unique index of one day has in several days, with their rows.
+-- find_clashes: some values that a unique index of one partition has in several partitions, with
+-- their rows.
 with clash (value) as materialized (
   select row({columns})::text from {inbox}
   where ({predicate}) and ({has_equal_nulls} or row({columns}) is not null)

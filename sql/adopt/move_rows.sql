@@ -1,5 +1,6 @@
--- move_rows: moves some rows of one day to the pinned day, for an undo. It takes the guard's lock
--- on each key, and skips the rows that a consumer is using, so that it never waits for one.
+-- move_rows: moves some rows of one partition to the pinned partition, for an undo. It takes the
+-- guard's lock on each key, and skips the rows that a consumer is using, so that it never waits for
+-- one.
 with locked as materialized (
   select locked.*
   from set_config('inboxd.guarded', 'undo', true) as guard_setting,

@@ -1,10 +1,11 @@
 -- description: everything that pg_dump prints for a table, as one row for each part. An undo reads
 -- the inbox and its own result with this query, and commits only if the two agree. So the query
--- leaves out what inboxd has added to an inbox and its days, and names the indexes and constraints
--- of a day as the inbox does. src/service/adopt/undo/description.rs lists the kinds.
+-- leaves out what inboxd has added to an inbox and its partitions, and names the indexes and
+-- constraints of a partition as the inbox does. src/service/adopt/undo/description.rs lists the
+-- kinds.
 -- It reads the table `inbox`, or the one that is named with `set inboxd."table" = 'orders'`.
 with source as materialized (
-  select *, relkind = 'p' or relispartition as is_inbox_or_day,
+  select *, relkind = 'p' or relispartition as is_inbox_or_partition,
     (select attnum from pg_attribute where attrelid = oid and attname = 'inbox_day') as day_column
   from pg_class
   where oid =
@@ -18,7 +19,7 @@ columns as materialized (
     array(select option from unnest(attoptions) as option where option !~ '^pg_attver=') as options
   from pg_attribute
   where attrelid = (select oid from source) and not attisdropped
-    and (attname <> 'inbox_day' or not (select is_inbox_or_day from source))
+    and (attname <> 'inbox_day' or not (select is_inbox_or_partition from source))
 ),
 constraints as materialized (
   select oid, contype, convalidated, conindid,
@@ -36,7 +37,7 @@ constraints as materialized (
     -- A foreign key to a partitioned table has a further row for each of those partitions.
     and conrelid is distinct from (select conrelid from pg_constraint where oid = own.conparentid)
     and not (contype in ('c', 'n') and conkey = array[(select day_column from source)]
-      and (select is_inbox_or_day from source)) is true
+      and (select is_inbox_or_partition from source)) is true
 ),
 indexes as materialized (
   select indexrelid as oid, indisunique, indisclustered, indisreplident, index.reltablespace,
@@ -69,7 +70,7 @@ sequences as materialized (
 triggers as materialized (
   select oid, tgname, tgenabled from pg_trigger
   where tgrelid = (select oid from source) and not tgisinternal
-    and (tgname !~ '^inboxd_' or not (select is_inbox_or_day from source))
+    and (tgname !~ '^inboxd_' or not (select is_inbox_or_partition from source))
 ),
 policies as materialized (
   select * from pg_policy where polrelid = (select oid from source)

@@ -206,8 +206,8 @@ own_constraints as (
     inhrelid as oid,
     json_agg(json_build_object('table', conrelid::regclass, 'name', conname)) as list
   from pg_constraint
-  cross join unnest(array[conrelid, confrelid]) as day
-  join pg_inherits on inhrelid = day
+  cross join unnest(array[conrelid, confrelid]) as partition_oid
+  join pg_inherits on inhrelid = partition_oid
   join parent on parent.oid = inhparent
   where contype in ('c', 'f') and conparentid = 0 and coninhcount = 0
     and not (contype = 'c' and convalidated and conkey is not distinct from array(

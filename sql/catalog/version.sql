@@ -67,7 +67,7 @@ select concat_ws(' ',
     from relation
     where relkind = 'S' and oid not in (table locked)
   ),
-  -- The days that have outgrown their statistics, as in tables.sql.
+  -- The partitions that have outgrown their statistics, as in tables.sql.
   (
     select sum(oid::bigint) from pg_class
     where oid = any (array(table ours)) and reltuples between 0 and 500

@@ -186,14 +186,14 @@ begin
       if may_read then
         update {inbox} as stored set inbox_day = new.inbox_day
         where {same_key} and stored.inbox_day = day
-          and (not {has_keyless_day} or stored.tableoid = leaf and stored.ctid = address);
+          and (not {has_keyless_partition} or stored.tableoid = leaf and stored.ctid = address);
       else
         -- Only these callers pay for a subtransaction. More than 64 in one transaction, as in a
         -- batch of duplicates, slow down the snapshots of the whole server.
         begin
           update {inbox} as stored set inbox_day = new.inbox_day
           where {same_key} and stored.inbox_day = day
-            and (not {has_keyless_day} or stored.tableoid = leaf and stored.ctid = address);
+            and (not {has_keyless_partition} or stored.tableoid = leaf and stored.ctid = address);
         exception when integrity_constraint_violation or data_exception or raise_exception then
           get stacked diagnostics violated = constraint_name;
           raise using errcode = sqlstate, constraint = violated,

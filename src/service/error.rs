@@ -34,11 +34,12 @@ pub(crate) enum ErrorKind {
     NewDatabase,
     /// An operator wants to delete a message from the inbox while a transaction is processing it.
     InProgress,
-    /// The inbox, day, run or message that an operator named does not exist.
+    /// The inbox, partition, run or message that an operator named does not exist.
     NotFound,
     /// An operator's input is invalid, or a value violates its data type or a constraint.
     InvalidData,
-    /// inboxd or a trigger declines the work on purpose, as during a restore or for a day on hold.
+    /// inboxd or a trigger declines the work on purpose, as during a restore or for a partition on
+    /// hold.
     Refused,
     /// Any other error of PostgreSQL, such as a missing privilege or a full disk.
     Database,

@@ -58,7 +58,7 @@ pub(crate) struct Facts {
 impl Facts {
     /// An inbox that is partitioned by `inbox_day`, with the days before 22 in its filter.
     pub(crate) fn guarded() -> Self {
-        let mut facts = Self::with_days("inbox_day");
+        let mut facts = Self::with_partitions("inbox_day");
         facts.table.columns.push(Column {
             default: Some("days.inbox_day()".into()),
             ..column("inbox_day", "date")
@@ -80,7 +80,11 @@ impl Facts {
         let table = &mut facts.table;
         table.guard_version = Some("1".into());
         table.attachments = table.partitions.iter().map(attachment).collect();
-        let versions: Vec<_> = table.attachments.iter().map(|day| &day.version).collect();
+        let versions: Vec<_> = table
+            .attachments
+            .iter()
+            .map(|partition| &partition.version)
+            .collect();
         let record = json!({ "table_version": table.table_version, "attachments": versions });
         facts.function("day").comment = Some(marker::encode(&record));
 
@@ -90,7 +94,7 @@ impl Facts {
 
     /// An inbox that is partitioned by the time in its UUIDv7.
     pub(crate) fn by_message_id() -> Self {
-        let mut facts = Self::with_days("message_id");
+        let mut facts = Self::with_partitions("message_id");
         facts.table.unique_indexes = vec![primary_key(&name("inbox"))];
         for partition in &mut facts.table.partitions {
             let day = partition.range().unwrap().day().unwrap();
@@ -102,7 +106,7 @@ impl Facts {
     }
 
     /// The facts that both kinds of inbox share, with partitions for the days 18 to 24.
-    fn with_days(range_column: &str) -> Self {
+    fn with_partitions(range_column: &str) -> Self {
         let partitions: Vec<_> = (18..=24).map(partition).collect();
         let table = Parent {
             oid: 1,
@@ -200,19 +204,21 @@ impl Facts {
     // The parts of the facts, for a case to change.
 
     /// The partition of a day, whether it is attached or detached.
-    pub(crate) fn day(&mut self, number: u32) -> &mut Relation {
+    pub(crate) fn partition(&mut self, number: u32) -> &mut Relation {
         let mut all = self.table.partitions.iter_mut().chain(&mut self.detached);
-        all.find(|day| day.name == day_name(number)).unwrap()
+        all.find(|partition| partition.name == partition_name(number))
+            .unwrap()
     }
 
     pub(crate) fn descendant(&mut self, number: u32) -> &mut Descendant {
         let mut all = self.table.descendants.iter_mut();
-        all.find(|day| day.name == day_name(number)).unwrap()
+        all.find(|partition| partition.name == partition_name(number))
+            .unwrap()
     }
 
     pub(crate) fn row(&mut self, number: u32) -> &mut PartitionRow {
         let mut all = self.rows.iter_mut();
-        all.find(|row| row.name == day_name(number)).unwrap()
+        all.find(|row| row.name == partition_name(number)).unwrap()
     }
 
     pub(crate) fn column(&mut self, name: &str) -> &mut Column {
@@ -281,7 +287,7 @@ impl Facts {
     /// Attaches a table with rows for this day by hand, in the place of any other.
     pub(crate) fn attach(&mut self, number: u32) -> &mut Attachment {
         let partition = partition(number);
-        self.drop_day(number);
+        self.drop_partition(number);
         self.table.attachments.push(Attachment {
             version: format!("{}:2/2", partition.oid),
             guard_version: Some("2".into()),
@@ -292,21 +298,27 @@ impl Facts {
     }
 
     pub(crate) fn detach(&mut self, number: u32) {
-        let mut partition = self.day(number).clone();
+        let mut partition = self.partition(number).clone();
         partition.bound = None;
-        self.drop_day(number);
+        self.drop_partition(number);
         self.detached.push(partition);
     }
 
-    pub(crate) fn drop_day(&mut self, number: u32) {
-        let name = day_name(number);
-        self.table.partitions.retain(|day| day.name != name);
-        self.table.descendants.retain(|day| day.name != name);
-        self.table.attachments.retain(|day| day.name != name);
+    pub(crate) fn drop_partition(&mut self, number: u32) {
+        let name = partition_name(number);
+        self.table
+            .partitions
+            .retain(|partition| partition.name != name);
+        self.table
+            .descendants
+            .retain(|partition| partition.name != name);
+        self.table
+            .attachments
+            .retain(|partition| partition.name != name);
     }
 
     pub(crate) fn truncate(&mut self, number: u32) {
-        self.day(number).comment = Some(PartitionMarker::damaged().to_comment());
+        self.partition(number).comment = Some(PartitionMarker::damaged().to_comment());
     }
 
     pub(crate) fn hold(&mut self, number: u32) {
@@ -314,13 +326,13 @@ impl Facts {
             holds: [(day(number), "an audit".into())].into(),
             ..PartitionMarker::default()
         };
-        self.day(number).comment = Some(marker.to_comment());
+        self.partition(number).comment = Some(marker.to_comment());
     }
 
-    /// Makes day 18 the user's original table, which `adopt` has attached from `MINVALUE`.
+    /// Makes partition 18 the user's original table, which `adopt` has attached from `MINVALUE`.
     pub(crate) fn adopt(&mut self) -> &mut Relation {
         self.row(18).range.from = Bound::Min;
-        let adopted = self.day(18);
+        let adopted = self.partition(18);
         adopted.bound = Some("FOR VALUES FROM (MINVALUE) TO ('2026-12-19')".into());
         adopted
     }
@@ -349,7 +361,8 @@ impl Facts {
     }
 }
 
-/// Joins texts with commas. It leaves out the inbox's name, and shortens a day's to its number.
+/// Joins texts with commas. It leaves out the inbox's name, and shortens a partition's to its
+/// number.
 pub(crate) fn brief(texts: impl IntoIterator<Item = impl Display>) -> String {
     let texts: Vec<_> = texts.into_iter().map(|text| text.to_string()).collect();
     texts
@@ -389,7 +402,7 @@ pub(crate) fn ours(suffix: &str) -> QualifiedName {
     name(&format!("days.inbox_{suffix}"))
 }
 
-pub(crate) fn day_name(number: u32) -> QualifiedName {
+pub(crate) fn partition_name(number: u32) -> QualifiedName {
     ours(&format!("2026_12_{number:02}"))
 }
 
@@ -461,14 +474,14 @@ pub(crate) fn stored_policy() -> StoredPolicy {
 pub(crate) fn partition(number: u32) -> Relation {
     let from = day(number);
     let to = from.plus(1);
-    // Any oid will do that differs from those of the inbox and of the other days.
+    // Any oid will do that differs from those of the inbox and of the other partitions.
     let oid = 100 + number;
     Relation {
         oid,
         bound: Some(format!("FOR VALUES FROM ('{from}') TO ('{to}')")),
-        unique_indexes: vec![primary_key(&day_name(number))],
-        triggers: vec![Trigger::of_day_changes(&names())],
-        ..relation(day_name(number))
+        unique_indexes: vec![primary_key(&partition_name(number))],
+        triggers: vec![Trigger::of_partition_changes(&names())],
+        ..relation(partition_name(number))
     }
 }
 

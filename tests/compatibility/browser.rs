@@ -29,14 +29,14 @@ async fn run_browser(script: &str, arguments: &[&str]) {
 }
 
 #[tokio::test]
-async fn an_operator_handles_a_message_a_day_and_an_incident_in_the_browser() {
+async fn an_operator_handles_a_message_a_partition_and_an_incident_in_the_browser() {
     let scenario = Scenario::inbox().await;
     scenario.live_days(1).await;
     assert_eq!(scenario.deliver(2).await, Ok(1));
     let service = scenario.serve().await;
 
     let key = message_id(1).to_string();
-    run_browser("page.mjs", &[&service.url, &scenario.app.url, &key]).await;
+    run_browser("web_ui.mjs", &[&service.url, &scenario.app.url, &key]).await;
     assert_eq!(scenario.deliver(1).await, Ok(1), "it was forgotten");
 }
 
@@ -65,8 +65,8 @@ async fn a_stopped_server_a_silent_one_and_a_dropped_database_delay_no_other() {
     let shards = Shards::new(count).await;
     let service = shards.inboxd(&["serve", "--init"], "").start();
     let mut failing = BTreeSet::new();
-    for day in 0..=20 {
-        if day == 3 {
+    for day_number in 0..=20 {
+        if day_number == 3 {
             shards.servers[1].stop();
             shards.proxy.mute();
             let drop = format!("drop database {} (force)", shards.databases[3].name());
@@ -75,22 +75,26 @@ async fn a_stopped_server_a_silent_one_and_a_dropped_database_delay_no_other() {
                 .await;
             failing.extend((0..count).filter(|n| n % 3 > 0 || *n == 3).map(name));
         }
-        shards.set_day(day);
+        shards.set_day(day_number);
         shards.wait_for(&service, &failing).await;
         for (number, database) in shards.databases.iter().enumerate() {
             if !failing.contains(&name(number)) {
-                let both = format!("{}; {}", insert(day.max(1) as u32 - 1), insert(day as u32));
+                let both = format!(
+                    "{}; {}",
+                    insert(day_number.max(1) as u32 - 1),
+                    insert(day_number as u32)
+                );
                 assert_eq!(
                     attempt(database, &both).await,
                     Ok(1),
-                    "{number} on day {day}"
+                    "{number} on day {day_number}"
                 );
             }
         }
     }
-    let days = "select count(*) from pg_inherits where inhparent = 'inbox'::regclass";
+    let count_partitions = "select count(*) from pg_inherits where inhparent = 'inbox'::regclass";
     assert!(
-        shards.databases[6].value::<i64>(days).await <= 18,
+        shards.databases[6].value::<i64>(count_partitions).await <= 18,
         "expired days are dropped"
     );
 
@@ -121,7 +125,7 @@ async fn a_stopped_server_a_silent_one_and_a_dropped_database_delay_no_other() {
     shards.proxy.restore();
     failing.remove(&name(3));
     // The partitions that expired during the outage are overdue until their removal delay ends.
-    for day in 20..22 {
+    for day_number in 20..22 {
         let today = shards.servers[0].clock.now().date_naive().to_string();
         for recovered in &failing {
             eventually("an overdue partition as the only problem", async || {
@@ -134,7 +138,7 @@ async fn a_stopped_server_a_silent_one_and_a_dropped_database_delay_no_other() {
             })
             .await;
         }
-        shards.set_day(day + 1);
+        shards.set_day(day_number + 1);
     }
     shards.wait_for(&service, &[name(3)].into()).await;
 }

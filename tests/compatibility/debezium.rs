@@ -154,9 +154,9 @@ async fn follow(scenario: &Scenario, text: &str) {
 /// New messages and duplicates arrive with the table's topic and key, and nothing is reported.
 async fn assert_captures_four_days(scenario: &Scenario, connector: &mut Connector) {
     let mut expected = Vec::new();
-    for day in ["first", "second", "third", "fourth"] {
-        deliver(scenario, day).await;
-        expected.push(event(day, "c"));
+    for ordinal in ["first", "second", "third", "fourth"] {
+        deliver(scenario, ordinal).await;
+        expected.push(event(ordinal, "c"));
         scenario.live_days(1).await;
     }
     for duplicate in ["first", "third"] {

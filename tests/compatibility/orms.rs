@@ -107,7 +107,8 @@ impl Application {
         assert_eq!(self.execute(&command).await, outcomes, "{command}");
     }
 
-    /// Claims events before the adoption, after it, and after the last day that was created ahead.
+    /// Claims events before the adoption, after it, and after the last partition that was created
+    /// ahead.
     async fn assert_each_event_is_processed_once(&self, driver: &str) {
         let before_adoption = [("old", "processed"), ("old", "duplicate")];
         self.assert_outcomes(driver, &before_adoption).await;

@@ -56,9 +56,9 @@ async fn django_outbox_pattern_processes_each_message_once_for_three_days() {
     assert!(!is_ordinary(&scenario, "received").await);
     assert_only_the_new_message_is_processed(&scenario, 1).await;
 
-    for day in 1..=3 {
+    for day_number in 1..=3 {
         scenario.live_days(1).await;
-        assert_only_the_new_message_is_processed(&scenario, 1 + day).await;
+        assert_only_the_new_message_is_processed(&scenario, 1 + day_number).await;
     }
     // The adopted table takes the rows of two days. Each later day has a partition of its own.
     let rows = "select count(*) = 5 and count(distinct tableoid) = 3 from received";

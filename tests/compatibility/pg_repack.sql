@@ -3,7 +3,7 @@
 $ psql "$DB" -c "create extension pg_repack"; pg_repack --parent-table inbox
 -- concurrent
 
-$ psql "$DB" -c "create extension pg_repack"; pg_repack -t {day} --order-by topic
+$ psql "$DB" -c "create extension pg_repack"; pg_repack -t {partition} --order-by topic
 -- concurrent
 
 $ psql "$DB" -c "create extension pg_repack"; pg_repack --parent-table inbox --only-indexes

@@ -19,7 +19,7 @@ async fn run_through(scenario: &Scenario, pooler: &Pgbouncer) -> Output {
 
 #[tokio::test]
 async fn a_pooler_works_in_session_mode_and_is_refused_in_transaction_mode() {
-    let scenario = Scenario::first_day_due().await;
+    let scenario = Scenario::first_partition_due().await;
     let pooler = Pgbouncer::start(scenario.server.port, "transaction").await;
     run_through(&scenario, &pooler)
         .await

@@ -163,7 +163,7 @@ class DeploymentTest(unittest.TestCase):
         self.assertEqual(environment["INBOXD_HTTP__LISTEN"], f"0.0.0.0:{port}")
         return Service(self, command, environment)
 
-    def assert_page(self, service, inbox="inbox", **request):
+    def assert_web_ui(self, service, inbox="inbox", **request):
         service.wait_for(lambda: '"healthy"' in service.request("/healthz")[1])
         code, page = service.request("/", **request)
         self.assertEqual(code, 200, page)

@@ -51,7 +51,7 @@ class Archive(DeploymentTest):
         self.assertEqual(postgres.sql(IS_PARTITIONED), "f")
         self.complete(adopt, environment)
         self.assertEqual(postgres.sql(IS_PARTITIONED), "t")
-        self.assert_page(Service(self, serve, environment), "processed_events")
+        self.assert_web_ui(Service(self, serve, environment), "processed_events")
 
         self.wait_for_work(postgres, consumer)
         self.assertEqual("t", postgres.sql("""select count(*) = count(distinct event_id)

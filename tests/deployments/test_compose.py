@@ -40,7 +40,7 @@ class Compose(DeploymentTest):
                   for name, service in self.services.items() if "build" in service]
         self.assertCountEqual(images, set(images))
 
-    def test_the_first_start_ends_in_a_page_and_an_inbox_for_consumers(self):
+    def test_the_first_start_ends_in_a_web_ui_and_an_inbox_for_consumers(self):
         postgres, variables = Postgres(self), self.services["postgres"]["environment"]
         database = variables["POSTGRES_DB"]
         postgres.sql(f"create database {database}")
@@ -57,5 +57,5 @@ class Compose(DeploymentTest):
             self.complete(*container(name))
         service = self.publish(inboxd["ports"][0]["target"], *container("inboxd"))
 
-        self.assert_page(service, token=PASSWORD, host=REMOTE_HOST)
+        self.assert_web_ui(service, token=PASSWORD, host=REMOTE_HOST)
         self.assert_deduplicates(postgres, role="inbox_consumer", database=database)

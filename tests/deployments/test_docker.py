@@ -27,13 +27,13 @@ class Docker(DeploymentTest):
     def test_hadolint_accepts_the_file(self):
         run("hadolint", DEPLOY / "Dockerfile")
 
-    def test_the_first_run_ends_in_a_page_with_an_inbox(self):
+    def test_the_first_run_ends_in_a_web_ui_with_an_inbox(self):
         postgres = Postgres(self)
         options, environment = docker_run(postgres.create_roles())
         port = options.publish.split(":")[-1]
         service = self.publish(port, *self.container(options.arguments, environment))
 
-        self.assert_page(service, token=environment["INBOXD_ADMIN_TOKEN"], host=REMOTE_HOST)
+        self.assert_web_ui(service, token=environment["INBOXD_ADMIN_TOKEN"], host=REMOTE_HOST)
         self.assertEqual(service.request("/", host=REMOTE_HOST)[0], 401)
         self.assert_deduplicates(postgres)
         self.assertEqual(service.stop(), 0)

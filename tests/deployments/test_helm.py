@@ -76,7 +76,7 @@ class Helm(DeploymentTest):
         postgres = Postgres(self)
         secrets = {"inboxd": {"DATABASE_URL": postgres.create_roles()}}
         service, _ = self.install(self.render(), secrets)
-        self.assert_page(service)
+        self.assert_web_ui(service)
         self.assert_deduplicates(postgres)
         self.assertEqual(service.request("/", host=REMOTE_HOST)[0], 403)
 
@@ -87,7 +87,7 @@ class Helm(DeploymentTest):
             "tokens": {"INBOXD_READ_TOKEN": TOKEN},
             "token-files": {"admin": TOKEN.upper()},
         })
-        self.assert_page(service, "order_events", token=TOKEN, host=REMOTE_HOST)
+        self.assert_web_ui(service, "order_events", token=TOKEN, host=REMOTE_HOST)
         self.assert_deduplicates(postgres, "order_events", role="inbox_consumer")
         self.assertIn("7 * * * *", service.log.read_text())
         [inbox] = json.loads(output)["status"]["inboxes"]

@@ -29,7 +29,7 @@ class Systemd(DeploymentTest):
 
         for _ in range(2):
             service = Service(self, shlex.split(settings["ExecStart"]), environment)
-            self.assert_page(service)
+            self.assert_web_ui(service)
             self.assert_deduplicates(postgres)
             self.assertEqual(service.stop(), 0)
         self.assertEqual(postgres.sql("select count(*) from inbox"), "2")

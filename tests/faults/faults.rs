@@ -15,7 +15,7 @@ use crate::world::World;
 #[derive(Debug, Clone, Copy)]
 enum Fault {
     LongReader,
-    /// The closing of a day waits for it.
+    /// The closing of a partition waits for it.
     SlowWriter,
     /// New partitions wait for its lock.
     Analyze,
@@ -25,7 +25,7 @@ enum Fault {
     HoldOrRelease,
     Pause,
     DroppedTomorrow,
-    DetachedDay,
+    DetachedPartition,
     ClockAhead,
     ClockBehind,
     ForgottenMessage,
@@ -45,7 +45,7 @@ const FAULTS: [Fault; 19] = [
     Fault::HoldOrRelease,
     Fault::Pause,
     Fault::DroppedTomorrow,
-    Fault::DetachedDay,
+    Fault::DetachedPartition,
     Fault::ClockAhead,
     Fault::ClockBehind,
     Fault::ForgottenMessage,
@@ -81,15 +81,15 @@ enum Undo {
 }
 
 /// Injects a random fault. Returns it if it lasts.
-pub(crate) async fn begin(world: &mut World, day: i64) -> Option<Standing> {
+pub(crate) async fn begin(world: &mut World, day_number: i64) -> Option<Standing> {
     let today = world.partition_name(0);
     let names = partitions(&world.admin).await.into_keys();
     let past: Vec<String> = names.filter(|name| *name < today).collect();
     let past = past.choose(&mut world.random);
     let fault = *FAULTS.choose(&mut world.random).unwrap();
     let until = match fault {
-        Fault::QuietDay => day + 1,
-        _ => day + world.random.random_range(0..4),
+        Fault::QuietDay => day_number + 1,
+        _ => day_number + world.random.random_range(0..4),
     };
     world.note(format!("  {fault:?} until day {until}, with {past:?}"));
     let undo = inject(world, fault, past).await?;
@@ -145,7 +145,7 @@ async fn inject(world: &mut World, fault: Fault, past: Option<&String>) -> Optio
                 world.remove_by_hand(&tomorrow, &drop).await;
             }
         }
-        Fault::DetachedDay => {
+        Fault::DetachedPartition => {
             let detach = format!("alter table inbox detach partition {}", past?);
             world.remove_by_hand(past?, &detach).await;
         }

@@ -39,7 +39,11 @@ impl Messages {
     /// The next deliveries: new messages, unacknowledged ones, and copies of processed ones.
     pub(crate) fn next(&mut self, count: usize, random: &mut StdRng) -> Vec<Uuid> {
         let oldest = self.today - REDELIVERED_FOR_DAYS;
-        while self.processed.front().is_some_and(|(day, _)| *day < oldest) {
+        while self
+            .processed
+            .front()
+            .is_some_and(|(day_number, _)| *day_number < oldest)
+        {
             self.processed.pop_front();
         }
         let mut delivery = || match random.random_range(0..3) {

@@ -131,8 +131,8 @@ impl World {
     /// if nothing had happened.
     pub(crate) async fn live(mut self, days: i64) {
         let mut standing: Vec<Standing> = Vec::new();
-        for day in 1..=days {
-            self.begin_day(day);
+        for day_number in 1..=days {
+            self.begin_day(day_number);
             for time in [
                 TimeDelta::minutes(20),
                 TimeDelta::minutes(90),
@@ -140,12 +140,12 @@ impl World {
             ] {
                 self.set_clocks(self.midnight() + time);
                 if self.random.random_ratio(1, 3) {
-                    standing.extend(faults::begin(&mut self, day).await);
+                    standing.extend(faults::begin(&mut self, day_number).await);
                 }
                 self.disturbed_run().await;
             }
             let ended = standing
-                .extract_if(.., |fault| fault.until <= day)
+                .extract_if(.., |fault| fault.until <= day_number)
                 .collect::<Vec<_>>();
             for fault in ended {
                 fault.end(&mut self).await;
@@ -165,8 +165,8 @@ impl World {
         }
         assert_eq!(self.held, None, "the hold could not be released");
         assert_eq!(self.retention_days, USUAL_RETENTION_DAYS);
-        for day in days + 1..=days + 12 {
-            self.begin_day(day);
+        for day_number in days + 1..=days + 12 {
+            self.begin_day(day_number);
             for time in [TimeDelta::minutes(90), TimeDelta::hours(13)] {
                 self.set_clocks(self.midnight() + time);
                 self.run().await.success();
@@ -175,10 +175,10 @@ impl World {
         self.finish().await;
     }
 
-    fn begin_day(&mut self, day: i64) {
+    fn begin_day(&mut self, day_number: i64) {
         self.now = self.midnight() + TimeDelta::days(1);
-        self.messages.lock().unwrap().today = day;
-        self.note(format!("day {day}, {}", self.now.date_naive()));
+        self.messages.lock().unwrap().today = day_number;
+        self.note(format!("day {day_number}, {}", self.now.date_naive()));
     }
 
     pub(crate) fn midnight(&self) -> DateTime<Utc> {
@@ -227,7 +227,7 @@ impl World {
         inboxd(&self.admin.as_role(role), arguments).clock(&self.host_clock)
     }
 
-    /// Releases the day on hold, or else holds the one that is removed next.
+    /// Releases the partition on hold, or else holds the one that is removed next.
     pub(crate) async fn hold_or_release(&mut self) {
         let (command, partition) = match &self.held {
             Some(held) => ("release", held.clone()),
@@ -274,8 +274,8 @@ impl World {
         }
         self.check().await;
         self.check_filter().await;
-        // A day that a person has dropped excuses failed inserts until it is back. A run cannot
-        // create it during a pause, or without the right to.
+        // A partition that a person has dropped excuses failed inserts until it is back. A run
+        // cannot create it during a pause, or without the right to.
         let exists = |days| self.partitions.contains_key(&self.partition_name(days));
         if output.code == Some(0) && exists(0) && exists(1) {
             self.allowed.lock().unwrap().clear();

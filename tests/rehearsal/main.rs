@@ -62,7 +62,7 @@ async fn main() {
     site.close().await;
 }
 
-/// The consumers notice nothing. Afterwards an operator can log in to the page.
+/// The consumers notice nothing. Afterwards an operator can log in to the web UI.
 async fn adopt_as_the_readme_says(site: &mut Site) {
     site.tell("The table is adopted, and two replicas of the service start");
     let commands = include_str!("../../README.md").lines();
@@ -76,17 +76,17 @@ async fn adopt_as_the_readme_says(site: &mut Site) {
     assert!(site.has_table(OLD_TABLE).await);
 
     site.start_replicas().await;
-    let page = site.replicas[0].open_page_in_browser().await;
+    let page = site.replicas[0].open_web_ui_in_browser().await;
     assert!(page.contains("<h1>Healthy</h1>"), "{page}");
     site.assert_all_is_well().await;
 }
 
-/// The backup runs on the standby over midnight, while inboxd creates a day and closes another.
-/// The standby keeps up with the primary, and the backup succeeds.
+/// The backup runs on the standby over midnight, while inboxd creates a partition and closes
+/// another. The standby keeps up with the primary, and the backup succeeds.
 async fn night(site: &mut Site) {
     let dump = site.start_dump().await;
     site.pass_half_a_day().await;
-    site.wait_for_the_new_day().await;
+    site.wait_for_the_new_partition().await;
     site.wait_for_replay().await;
     dump.finish().await;
 
@@ -130,7 +130,7 @@ async fn fail_over(site: &mut Site) {
     site.end_trouble(outage).await;
 }
 
-/// A real incident is at the webhook, in the metrics and on the page, with a remedy that works.
+/// A real incident is at the webhook, in the metrics and in the web UI, with a remedy that works.
 async fn a_migration_locks_the_consumers_out(site: &mut Site) {
     site.tell("A migration revokes the consumers' right to insert");
     let incident = site.begin_trouble().await;
@@ -144,7 +144,7 @@ async fn a_migration_locks_the_consumers_out(site: &mut Site) {
         let series = r#"inboxd_status{database="shop",status="failing"} 1"#;
         replica.wait_for_metric(series).await;
     }
-    let page = site.replicas[1].open_page_in_browser().await;
+    let page = site.replicas[1].open_web_ui_in_browser().await;
     assert!(page.contains("<h1>Failing</h1>"), "{page}");
     assert!(page.contains(problem["title"].as_str().unwrap()), "{page}");
 
@@ -159,7 +159,7 @@ async fn the_old_table_expires_during_a_long_dump(site: &mut Site) {
     site.tell("The old table expires tonight, and the backup takes longer than a run waits");
     let dump = site.start_dump().await;
     site.pass_half_a_day().await;
-    site.wait_for_the_new_day().await;
+    site.wait_for_the_new_partition().await;
     site.wait_for_the_postponed_drop_of(OLD_TABLE).await;
     site.wait_for_replay().await;
     dump.finish().await;

@@ -71,9 +71,9 @@ impl Replica {
         .await;
     }
 
-    /// The page as Chromium shows it. The browser sends the password of the address only if it has
-    /// understood the service's challenge, just as it would open its dialog.
-    pub(crate) async fn open_page_in_browser(&self) -> String {
+    /// The web UI as Chromium shows it. The browser sends the password of the address only if it
+    /// has understood the service's challenge, just as it would open its dialog.
+    pub(crate) async fn open_web_ui_in_browser(&self) -> String {
         let address = self.0.url.replace("//", &format!("//operator:{TOKEN}@"));
         let profile = tempfile::tempdir().unwrap();
         let browser = Command::new("chromium")

@@ -276,7 +276,7 @@ impl Site {
     }
 
     /// Waits until another day has a partition, and yesterday is closed to inserts.
-    pub(crate) async fn wait_for_the_new_day(&self) {
+    pub(crate) async fn wait_for_the_new_partition(&self) {
         let today = self.clock.now().date_naive();
         let last_day = today + TimeDelta::days(DAYS_AHEAD);
         let partition = last_day.format("inboxd_partitions.processed_events_%Y_%m_%d");

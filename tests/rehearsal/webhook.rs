@@ -26,11 +26,11 @@ impl Webhook {
         Self { url, posts }
     }
 
-    /// Waits until the latest post has this verdict, and returns the post.
-    pub(crate) async fn wait_for(&self, verdict: &str) -> Value {
-        eventually(&format!("{verdict:?} at the webhook"), async || {
+    /// Waits until the latest post has this health status, and returns the post.
+    pub(crate) async fn wait_for(&self, status: &str) -> Value {
+        eventually(&format!("{status:?} at the webhook"), async || {
             let latest = self.posts.lock().unwrap().last().cloned();
-            latest.filter(|post| post["status"] == verdict)
+            latest.filter(|post| post["status"] == status)
         })
         .await
     }

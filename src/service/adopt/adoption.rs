@@ -13,14 +13,14 @@ use super::{
     report::Readiness,
     step::{check_maintenance, lock_adoptions},
     stored_rows,
-    traffic::{Traffic, Verdict},
+    traffic::{Confirmation, Traffic},
     watch::{self, Watch},
 };
 use crate::service::{
     error::{Error, Result},
     inbox::{Identifier, Parent, QualifiedName, Settings},
     inspect::check_layout,
-    postgres::{Session, Store, advisory_locks, catalog, store},
+    postgres::{Session, Store, catalog, run_lock, store},
     run::{Context, command::Command},
 };
 
@@ -165,10 +165,10 @@ impl Adoption {
         table: &Parent,
         progress: &impl Fn(&str),
     ) -> Result<Option<AdoptionPlan>> {
-        advisory_locks::acquire_run_lock(session).await?;
+        run_lock::acquire(session).await?;
         Store::install(session, &[table]).await?;
         // The steps can take hours, and the other inboxes need their runs meanwhile.
-        advisory_locks::release_run_lock(session).await?;
+        run_lock::release(session).await?;
 
         // Each step is planned again, because the table may have changed during the last one.
         let mut last_plan = None;
@@ -206,11 +206,11 @@ impl Adoption {
         let inbox = catalog::table(session, &self.name).await?;
         let watch = self.watch_on(&inbox);
         let outcome = watch.wait_for_commit(session, max_silence).await;
-        let verdict = match outcome.as_ref().map(|outcome| traffic.judge(*outcome)) {
-            Ok(verdict) => verdict,
-            Err(error) => Verdict::Unconfirmed(error.to_string()),
+        let confirmation = match outcome.as_ref().map(|outcome| traffic.judge(*outcome)) {
+            Ok(confirmation) => confirmation,
+            Err(error) => Confirmation::Unconfirmed(error.to_string()),
         };
-        if let Verdict::Unconfirmed(reason) = &verdict {
+        if let Confirmation::Unconfirmed(reason) = &confirmation {
             progress(&format!(
                 "  NOT CONFIRMED: {reason}. Check your consumers' logs for errors."
             ));
@@ -222,11 +222,11 @@ impl Adoption {
         {
             tracing::warn!("{error}");
         }
-        match verdict {
-            Verdict::Stopped(evidence) => {
+        match confirmation {
+            Confirmation::Stopped(evidence) => {
                 Err(self.stopped_inserts_error(&inbox, evidence, max_silence))
             }
-            Verdict::Confirmed | Verdict::Unconfirmed(_) => Ok(()),
+            Confirmation::Confirmed | Confirmation::Unconfirmed(_) => Ok(()),
         }
     }
 

@@ -77,13 +77,13 @@ impl Dates {
         let mut removals =
             plan::forecast_removals(inbox.clone(), Conditions::at(now), SIMULATED_DAYS);
         let (_, original_removed_at) = removals.pop_first()?;
-        let (first_day, first_day_removed_at) = removals.pop_first()?;
-        let start = first_day.from.instant()?;
+        let (first_range, first_partition_removed_at) = removals.pop_first()?;
+        let start = first_range.from.instant()?;
         Some(Self {
             now,
             daily_partitions_from: start.max(now),
             original_removed_at,
-            partition_lifetime: first_day_removed_at - start,
+            partition_lifetime: first_partition_removed_at - start,
         })
     }
 
@@ -114,9 +114,9 @@ impl Dates {
 
 impl DiskSpace {
     fn estimate(inbox: &Inbox, bytes: i64, usage: &Usage, dates: &Dates) -> Option<Self> {
-        let day = TimeDelta::days(1);
+        let one_day = TimeDelta::days(1);
         let rows_per_day = usage.volume(&[], inbox.policy().retention?).per_day;
-        let rows_in = |time: TimeDelta| rows_per_day * time.num_minutes() / day.num_minutes();
+        let rows_in = |time: TimeDelta| rows_per_day * time.num_minutes() / one_day.num_minutes();
         let row_bytes = usage.row_bytes?;
         let filter_bytes = match inbox.guard {
             Some(_) => FILTER_BYTES_PER_MESSAGE,
@@ -132,7 +132,7 @@ impl DiskSpace {
         let long_run_max_bytes = rows_in(dates.partition_lifetime) * bytes_per_row;
         Some(Self {
             peak_bytes: long_run_max_bytes.max(original_bytes + later_rows * bytes_per_row),
-            long_run_min_bytes: rows_in(dates.partition_lifetime - day) * bytes_per_row,
+            long_run_min_bytes: rows_in(dates.partition_lifetime - one_day) * bytes_per_row,
             long_run_max_bytes,
             rows_per_day,
             bytes_per_row,

@@ -94,7 +94,8 @@ pub(super) async fn plan(
 
 /// Says when the first of the existing partitions will be removed, and how many go at that time.
 fn first_removal_note(mut inbox: Inbox, now: DateTime<Utc>) -> Option<String> {
-    let describe = |day: &Relation| Some(Partition::new(day.name.clone(), day.range()?));
+    let describe =
+        |partition: &Relation| Some(Partition::new(partition.name.clone(), partition.range()?));
     inbox.partitions = inbox.parent.attached().filter_map(describe).collect();
     inbox.guard = inbox.parent.guard_state();
     inbox.set_retention_starts();
@@ -102,7 +103,7 @@ fn first_removal_note(mut inbox: Inbox, now: DateTime<Utc>) -> Option<String> {
     let rules = inbox.removal_rules();
     let removals: Vec<_> = inbox
         .attached()
-        .filter_map(|day| removal_at(day, rules, now))
+        .filter_map(|partition| removal_at(partition, rules, now))
         .collect();
     let first = removals.iter().min()?;
     let partitions = removals.iter().filter(|at| *at == first).count();
@@ -143,7 +144,7 @@ fn key_of_partitioned(adoption: &Adoption, table: &Parent, found: Key) -> Result
 
 /// Describes the inbox that an already partitioned table becomes. It keeps its partitions.
 fn describe_partitioned(adoption: &Adoption, table: Parent, key: Key, now: DateTime<Utc>) -> Inbox {
-    // The default retention could drop existing days that were meant to be kept for longer.
+    // The default retention could drop existing partitions that were meant to be kept for longer.
     let policy = if table.partitions.is_empty() {
         Policy::default()
     } else {
@@ -156,7 +157,7 @@ fn describe_partitioned(adoption: &Adoption, table: Parent, key: Key, now: DateT
     let is_partitioned_by_id = !table.is_guarded();
     if is_partitioned_by_id {
         // Treat past days without a partition as removed, so that no run creates them again.
-        // An empty day would accept the duplicates of its old messages.
+        // An empty partition would accept the duplicates of its old messages.
         stored.removed_until = end_of_last_gap(&table).min(Bound::At(Day::containing(now).start()));
     }
 
@@ -175,7 +176,7 @@ fn management_step(inbox: &Inbox) -> AdoptionStep {
         inbox.policy().keep_while.as_deref(),
     ));
     for partition in &inbox.parent.partitions {
-        // A default partition has no range. It is no day, so it stays the user's.
+        // A default partition has no range. It is not a daily one, so it stays the user's.
         if partition.range().is_some() {
             statements.push(comments::mark_sql(&partition.name));
         }

@@ -209,7 +209,7 @@ fn add_warnings_and_notes(
     report.notes.extend(standby::note(server));
 }
 
-/// Returns advice if the server is so busy that it would vacuum the days against wraparound.
+/// Returns advice if the server is so busy that it would vacuum the partitions against wraparound.
 async fn wraparound_notes(session: &mut Session, inbox: &Inbox) -> Vec<String> {
     let Some(wraparound) = catalog::recent_wraparound(session).await else {
         return Vec::new();

@@ -239,7 +239,7 @@ impl Switch<'_> {
             inbox.policy().keep_while.as_deref(),
         ));
         locked.extend(triggers::create_ctid_check_sql(inbox));
-        locked.extend(triggers::create_on_day_sql(inbox, old));
+        locked.extend(triggers::create_on_partition_sql(inbox, old));
 
         if self.is_guarded() {
             locked.push(sql!(
@@ -311,10 +311,11 @@ impl Switch<'_> {
     /// Sets `replica identity full` on the leaves that have no identity, or on all of them if the
     /// inbox needs that.
     fn set_identity_of_leaves_sql(&self) -> Vec<Sql> {
-        // The inbox needs `full` everywhere if even a day with an index on the key would get it.
+        // The inbox needs `full` everywhere if even a partition with an index on the key would get
+        // it.
         let has_index = true;
         let all_need_full = self.identity_of_inbox() == ReplicaIdentity::Full
-            && self.inbox.parent.needed_identity_of_day(has_index) == ReplicaIdentity::Full;
+            && self.inbox.parent.needed_identity_of_partition(has_index) == ReplicaIdentity::Full;
 
         self.source
             .leaves

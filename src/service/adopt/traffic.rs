@@ -38,7 +38,7 @@ pub(super) enum Outcome {
 }
 
 /// Whether the consumers work with the new inbox, and otherwise the evidence.
-pub(super) enum Verdict {
+pub(super) enum Confirmation {
     Confirmed,
     Unconfirmed(String),
     Stopped(&'static str),
@@ -91,14 +91,16 @@ impl Traffic {
     }
 
     /// Judges what has followed the conversion, in the light of this traffic before it.
-    pub(super) fn judge(&self, outcome: Outcome) -> Verdict {
+    pub(super) fn judge(&self, outcome: Outcome) -> Confirmation {
         let doubt = match outcome {
-            Outcome::Committed => return Verdict::Confirmed,
+            Outcome::Committed => return Confirmation::Confirmed,
             Outcome::RolledBack => {
-                return Verdict::Stopped("inserts were rolled back, and none was seen to commit");
+                return Confirmation::Stopped(
+                    "inserts were rolled back, and none was seen to commit",
+                );
             }
             Outcome::Silence if self.is_silence_a_failure() => {
-                return Verdict::Stopped("no insert has succeeded");
+                return Confirmation::Stopped("no insert has succeeded");
             }
             Outcome::Silence => {
                 "no insert has succeeded since the conversion, but this may be normal, because \
@@ -111,7 +113,7 @@ impl Traffic {
                 "the inserts since the conversion have added no row, as happens for duplicates"
             }
         };
-        Verdict::Unconfirmed(doubt.into())
+        Confirmation::Unconfirmed(doubt.into())
     }
 
     /// Whether a silence of [`Self::max_silence`] shows that the adoption has stopped the inserts.

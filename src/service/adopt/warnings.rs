@@ -90,7 +90,7 @@ fn check_own_partitions(inbox: &Inbox, source: &Source) -> Vec<Finding> {
     found
 }
 
-/// Warns if the server's lock table will be too small once the inbox has all its days.
+/// Warns if the server's lock table will be too small once the inbox has all its partitions.
 pub(super) fn check_lock_table(
     inbox: &Inbox,
     source: &Source,
@@ -280,10 +280,10 @@ fn guard_notes(
         ));
     }
 
-    if let Some(days) = inbox.policy().partition_count() {
+    if let Some(lookups) = inbox.policy().partition_count() {
         notes.push(format!(
-            "A `select` by the message key needs {days} index lookups instead of one, because it \
-             searches every partition. If your consumers select before they insert, remove the \
+            "A `select` by the message key needs {lookups} index lookups instead of one, because \
+             it searches every partition. If your consumers select before they insert, remove the \
              `select` and use the result of the insert."
         ));
     }

@@ -51,7 +51,7 @@ pub(super) fn of_adoption(run: &RunRecord, snapshot: &Snapshot) -> u8 {
 
 /// `inboxd repair` fails if a duplicate filter was not rebuilt, or the health status is failing.
 pub(super) fn of_repair(run: &RunRecord, snapshot: &Snapshot) -> u8 {
-    // The filter is built by the step that closes days.
+    // The filter is built by the step that closes partitions.
     let has_old_filter = failed_steps(run).any(|step| step.phase == Phase::Close);
     let has_partial_filter = snapshot
         .inboxes

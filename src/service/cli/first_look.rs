@@ -26,7 +26,8 @@ pub(super) async fn serve(
     result
 }
 
-/// Creates the inbox and its days, prints the instructions, and serves until `stop` is cancelled.
+/// Creates the inbox and its partitions, prints the instructions, and serves until `stop` is
+/// cancelled.
 async fn serve_on(
     postgres: &Embedded,
     config: &Config,

@@ -216,7 +216,7 @@ async fn acknowledge(context: &Context, options: &Acknowledge) -> Result<Output>
     }
 
     let days = &options.days;
-    let inbox = acknowledge::lost_days(context, days).await?;
+    let inbox = acknowledge::lost_partitions(context, days).await?;
     let text = format!(
         "Acknowledged that the messages of {} in {inbox} are lost.",
         format::list(days)

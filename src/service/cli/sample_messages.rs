@@ -1,4 +1,4 @@
-//! Inserts sample messages for `inboxd serve --embedded --sample-messages`, to fill the web page.
+//! Inserts sample messages for `inboxd serve --embedded --sample-messages`, to fill the web UI.
 
 use std::{convert::Infallible, time::Duration};
 

@@ -9,9 +9,10 @@ use crate::service::{
     inbox::{Day, Identifier, Inbox, Partition, QualifiedName, Stage},
     inspect::wider_indexes,
     postgres::{
-        Role, Script, Sql, Store, advisory_locks, catalog, change_policy,
+        Role, Script, Sql, Store, catalog, change_policy,
         ddl::comments,
         guard::Guard,
+        run_lock,
         store::{doubled, partitions},
     },
     run::Context,
@@ -19,7 +20,7 @@ use crate::service::{
 
 /// Accepts the loss of these days, and returns the inbox's name. A detached partition becomes an
 /// ordinary table. Fails, and changes nothing, if one of the days is not lost.
-pub(crate) async fn lost_days(context: &Context, days: &[Day]) -> Result<QualifiedName> {
+pub(crate) async fn lost_partitions(context: &Context, days: &[Day]) -> Result<QualifiedName> {
     let (mut session, inbox) = context.open_inbox().await?;
     let name = inbox.name();
     let now = catalog::server_state(&mut session).await?.now;
@@ -186,7 +187,7 @@ pub(crate) async fn doubled_messages(context: &Context) -> Result<QualifiedName>
 pub(crate) async fn clock(context: &Context) -> Result<QualifiedName> {
     let mut session = context.database.connect().await?;
     // Runs change the guard's state too.
-    advisory_locks::acquire_run_lock(&mut session).await?;
+    run_lock::acquire(&mut session).await?;
     let observation = context.observe(&mut session).await?;
     let conditions = observation.conditions();
     let inbox = observation.only_inbox(&context.scope)?;

@@ -1,4 +1,5 @@
-//! `inboxd hold` and `inboxd release`: keep a day beyond its retention, and let it expire again.
+//! `inboxd hold` and `inboxd release`: keep a partition beyond its retention, and let it expire
+//! again.
 //!
 //! A hold is stored in the partition's comment, which the dropping transaction reads under a lock.
 //! So a hold that races with a drop either fails or saves the partition.
@@ -109,7 +110,7 @@ fn marked_partitions(
 }
 
 /// The statements that store a marker whose holds have changed, and restart the partition's
-/// `removal_delay`, so that a released day is not removed at once.
+/// `removal_delay`, so that a released partition is not removed at once.
 fn change_holds_sql(
     inbox: &Inbox,
     partition: &Partition,

@@ -13,9 +13,9 @@ use crate::service::{
     },
     inspect::{Discovered, Remembered, UnusableTable, discover},
     postgres::{
-        Role, Script, Session, Store, advisory_locks, catalog, change_policy, citus,
+        Role, Script, Session, Store, catalog, change_policy, citus,
         ddl::{default_table, grants, schemas},
-        retries, steps,
+        retries, run_lock, steps,
         store::{self, inboxes},
     },
     run::{Context, control_schema},
@@ -36,11 +36,11 @@ pub(crate) struct Setup {
 }
 
 /// Sets up the inboxes and returns the new ones. The caller must then start a run, which creates
-/// the future days, and stores the settings of existing inboxes. After a stop, it returns only the
-/// inboxes that it has created so far.
+/// the future partitions, and stores the settings of existing inboxes. After a stop, it returns
+/// only the inboxes that it has created so far.
 pub(crate) async fn init(context: &Context) -> Result<Vec<Inbox>> {
     let mut session = context.database.connect().await?;
-    if !advisory_locks::acquire_run_lock_unless(&mut session, &context.stop).await? {
+    if !run_lock::acquire_unless(&mut session, &context.stop).await? {
         return Ok(Vec::new());
     }
     let setups = plan(&mut session, context).await?;

@@ -9,7 +9,7 @@ use crate::service::{
     format,
     inbox::{Inbox, PartitionBy},
     postgres::{
-        Pause, Store, advisory_locks,
+        Pause, Store, advisory_locks, run_lock,
         store::{self, pause},
     },
     run::{Context, Observation},
@@ -52,7 +52,7 @@ pub(crate) async fn pause(
     store::write(&mut session, statements).await?;
 
     // A run reads the pause after it has taken this lock, so only its present holder can miss it.
-    let run_active = !advisory_locks::try_run_lock(&mut session).await?;
+    let run_active = !run_lock::try_acquire(&mut session).await?;
     advisory_locks::release_all(&mut session).await?;
     Ok(Paused {
         until,
@@ -65,7 +65,7 @@ pub(crate) async fn pause(
 pub(crate) async fn wait_for_run(context: &Context) -> Result<()> {
     let wait = async {
         let mut session = context.database.connect().await?;
-        advisory_locks::acquire_run_lock(&mut session).await
+        run_lock::acquire(&mut session).await
     };
     let state = "maintenance is paused, but a run may still send DDL statements";
     wait.await.map_err(|error| error.context(state))

@@ -71,7 +71,7 @@ fn preview_settings(observation: &mut Observation, context: &Context) {
         }
         *inbox = change_policy::preview(inbox, &settings, observation.now);
     }
-    // A new retention changes which days are due for removal.
+    // A new retention changes which partitions are due for removal.
     observation.advance_removed_until();
 }
 
@@ -102,7 +102,7 @@ fn forecast_all(observation: &Observation, days: u16, kept: &[QualifiedName]) ->
     for inbox in &observation.inboxes {
         for (at, step) in plan::forecast(inbox.clone(), conditions, days) {
             let planned_step = PlannedStep::new(at, step, inbox, kept);
-            // Of the steps that would remove a kept day, only the first is shown.
+            // Of the steps that would remove a kept partition, only the first is shown.
             let is_first_of_removal = matches!(planned_step.step.action, Action::Detach(_));
             if !planned_step.is_kept || is_first_of_removal {
                 planned.push(planned_step);

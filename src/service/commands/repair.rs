@@ -6,14 +6,14 @@ use crate::service::{
     error::Result,
     inbox::Inbox,
     plan::Action,
-    postgres::{Session, advisory_locks, steps, store},
+    postgres::{Session, run_lock, steps, store},
     run::{Context, control_schema, record},
 };
 
 /// Repairs the inboxes in the scope. The caller must then start a run, which builds the filters.
 pub(crate) async fn repair(context: &Context) -> Result<()> {
     let mut session = context.database.connect().await?;
-    advisory_locks::acquire_run_lock(&mut session).await?;
+    run_lock::acquire(&mut session).await?;
     control_schema::restore(&mut session, &context.stop).await?;
     let observation = context.observe(&mut session).await?;
     observation.require_inbox(&context.scope)?;

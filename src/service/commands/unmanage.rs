@@ -5,18 +5,19 @@ use crate::service::{
     error::{Error, Result},
     inbox::{Inbox, QualifiedName},
     postgres::{
-        Session, Sql, advisory_locks, catalog,
+        Session, Sql, catalog,
         ddl::comments,
+        run_lock,
         store::{self, inboxes},
     },
     run::Context,
 };
 
 /// Removes inboxd's comments and its record of the inbox, even if the table is gone. Returns the
-/// name of the inbox. Fails while a day is on hold.
+/// name of the inbox. Fails while a partition is on hold.
 pub(crate) async fn unmanage(context: &Context) -> Result<QualifiedName> {
     let mut session = context.database.connect().await?;
-    advisory_locks::acquire_run_lock(&mut session).await?;
+    run_lock::acquire(&mut session).await?;
     let observation = context.observe(&mut session).await?;
 
     // If the named table is gone or has lost inboxd's comment, only its record is left to delete.
@@ -30,7 +31,11 @@ pub(crate) async fn unmanage(context: &Context) -> Result<QualifiedName> {
     }
 
     let inbox = observation.only_inbox(&context.scope)?;
-    if let Some(held) = inbox.partitions.iter().find(|day| day.is_held()) {
+    if let Some(held) = inbox
+        .partitions
+        .iter()
+        .find(|partition| partition.is_held())
+    {
         return Err(Error::invalid(format!(
             "the partition {} has a retention hold: release the hold with `inboxd release` first",
             held.name
@@ -53,8 +58,8 @@ fn remove_comments_sql(inbox: &Inbox) -> Vec<Sql> {
     let mut statements: Vec<Sql> = inbox
         .partitions
         .iter()
-        .filter(|day| day.marker.is_some())
-        .map(|day| comments::unmark_sql(&day.name))
+        .filter(|partition| partition.marker.is_some())
+        .map(|partition| comments::unmark_sql(&partition.name))
         .collect();
     statements.push(comments::remove_policy_sql(&inbox.parent));
     statements

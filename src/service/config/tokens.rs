@@ -50,7 +50,7 @@ struct TokenSource {
     variable: Option<String>,
 }
 
-/// A secret that gives access to the web page and the HTTP API.
+/// A secret that gives access to the web UI and the HTTP API.
 pub(crate) struct Token {
     /// The history records this name as the author of each command sent with the token.
     pub(crate) name: String,

@@ -11,8 +11,8 @@ use super::{
     InboxView, Problem, ProblemKind, Snapshot, Status, connections,
     queues::Queues,
     stall,
+    status::{Evidence, judge},
     test_inserts::TestInserts,
-    verdict::{Evidence, judge},
 };
 use crate::clock;
 use crate::service::{
@@ -153,7 +153,7 @@ impl Checker {
     }
 
     /// Reads the inboxes and their statistics. The metadata comes from the cache if it is current.
-    /// Stores the statistics in `self`, and notes the exposures in `context`.
+    /// Stores the statistics in `self`, and notes the deduplication gaps in `context`.
     async fn observe(
         &mut self,
         context: &Context,
@@ -176,7 +176,7 @@ impl Checker {
         let metadata = self.load_metadata(version, scope).await?;
 
         let observation = metadata.observe(&mut self.session, context, server).await?;
-        context.note_exposures(&observation);
+        context.note_gaps(&observation);
         let refresh = if has_changed {
             Refresh::Everything
         } else {

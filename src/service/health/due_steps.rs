@@ -17,14 +17,14 @@ use crate::service::{
 };
 
 /// A new partition is due each midnight. A run gets this long to create it before a warning.
-const TIME_FOR_NEW_DAY: TimeDelta = TimeDelta::minutes(15);
+const TIME_FOR_NEW_PARTITION: TimeDelta = TimeDelta::minutes(15);
 
 /// Indexes of up to this size stay in memory, and a run adds them to the filter within a moment.
 const SMALL_INDEXES_BYTES: i64 = 8_000_000;
 
-const LAST_DAY_GROWS: &str = "Inserts continue to work. New messages go into the last partition \
-    that accepts inserts, even after that partition's day has ended, so the partition keeps \
-    growing.";
+const LAST_PARTITION_GROWS: &str = "Inserts continue to work. New messages go into the last \
+    partition that accepts inserts, even after that partition's day has ended, so the partition \
+    keeps growing.";
 const MESSAGES_UNAFFECTED: &str = "Messages are not affected.";
 const NONE_FOR_TODAY: &str = "no partition for today";
 const REMOVE_CAUSE: &str = "Fix the cause of the error. The next maintenance run will try again.";
@@ -64,7 +64,7 @@ impl<'a> DueSteps<'a> {
         let problems = [
             self.missing_partitions_problem()
                 .or_else(|| self.removed_today_problem())
-                .or_else(|| self.unopened_days_problem()),
+                .or_else(|| self.unopened_partitions_problem()),
             self.failed_configuration_problem()
                 .or_else(|| self.failed_upgrade_problem()),
             self.postponed_removals_problem()
@@ -139,7 +139,7 @@ impl<'a> DueSteps<'a> {
         let problem = if !self.inbox.accepts_messages(now) {
             Problem::failing(kind, NONE_FOR_TODAY).detail("Inserts fail.")
         } else if is_after_open_days {
-            Problem::warning(kind, summary).detail(LAST_DAY_GROWS)
+            Problem::warning(kind, summary).detail(LAST_PARTITION_GROWS)
         } else if first_start > now {
             let detail = format!(
                 "Inserts will start to fail in {}, when the first day without a partition begins.",
@@ -157,7 +157,8 @@ impl<'a> DueSteps<'a> {
         Some(self.with_cause_and_remedy(Phase::Provide, problem))
     }
 
-    /// The days that need a partition, except those detached by hand: `lost_days` reports them.
+    /// The days that need a partition, except those detached by hand: `lost_partitions` reports
+    /// them.
     fn missing_days(&self) -> Vec<Day> {
         let mut days: Vec<Day> = self
             .due_steps(Phase::Provide)
@@ -180,12 +181,12 @@ impl<'a> DueSteps<'a> {
         let now = self.observation.now;
         let today = Day::containing(now);
         let newest_day = today.plus(self.inbox.policy().ahead.into());
-        missing_days == [newest_day] && now < today.start() + TIME_FOR_NEW_DAY
+        missing_days == [newest_day] && now < today.start() + TIME_FOR_NEW_PARTITION
     }
 
-    /// Warns if partitions exist but are not yet open for inserts. One such day in the future is
-    /// normal, because opening a day waits for long transactions.
-    fn unopened_days_problem(&self) -> Option<Problem> {
+    /// Warns if partitions exist but are not yet open for inserts. One such future partition is
+    /// normal, because opening it waits for long transactions.
+    fn unopened_partitions_problem(&self) -> Option<Problem> {
         let Action::Open(planned) = &self.due_steps(Phase::Open).next()?.action else {
             return None;
         };
@@ -200,7 +201,7 @@ impl<'a> DueSteps<'a> {
             date(last_open.start())
         );
         let problem =
-            Problem::warning(ProblemKind::MissingPartition, summary).detail(LAST_DAY_GROWS);
+            Problem::warning(ProblemKind::MissingPartition, summary).detail(LAST_PARTITION_GROWS);
         Some(self.with_cause_and_remedy(Phase::Open, problem))
     }
 
@@ -208,7 +209,7 @@ impl<'a> DueSteps<'a> {
     /// host and database were far ahead for longer than the removal delay.
     fn removed_today_problem(&self) -> Option<Problem> {
         let will_be_provided = self.due_steps(Phase::Provide).next().is_some();
-        // `lost_days` reports a partition that somebody has detached.
+        // `lost_partitions` reports a partition that somebody has detached.
         let is_detached = self
             .inbox
             .partitions
@@ -236,7 +237,7 @@ impl<'a> DueSteps<'a> {
         let problem = Problem::warning(ProblemKind::Configuration, summary);
 
         // A missing change trigger belongs to the same phase, and is reported as a defect.
-        let is_reported_as_defect = self.inbox.days_without_change_trigger().is_some();
+        let is_reported_as_defect = self.inbox.partitions_without_change_trigger().is_some();
         if self.has_failed(Phase::Configure) && !is_reported_as_defect {
             return Some(self.with_cause_and_remedy(Phase::Configure, problem));
         }
@@ -318,7 +319,8 @@ impl<'a> DueSteps<'a> {
         Some(problem)
     }
 
-    /// Warns if the last run could not remove expired days. The first error decides the remedy.
+    /// Warns if the last run could not remove expired partitions. The first error decides the
+    /// remedy.
     fn blocked_removal_problem(&self) -> Option<Problem> {
         let errors = self.errors_of_due_steps(Phase::Remove);
         let first = errors.first()?;
@@ -336,7 +338,7 @@ impl<'a> DueSteps<'a> {
         };
         let summary = match errors.len() {
             1 => "an expired partition cannot be removed".into(),
-            days => format!("{days} expired partitions cannot be removed"),
+            count => format!("{count} expired partitions cannot be removed"),
         };
 
         let mut problem = Problem::warning(ProblemKind::Removal, summary)
@@ -375,9 +377,9 @@ impl<'a> DueSteps<'a> {
         let index_sizes: Vec<i64> = self
             .inbox
             .attached()
-            .filter(|day| day.range.ends_by(self.observation.now))
-            .filter(|day| !filter.is_some_and(|filter| filter.covers_all_of(day.range)))
-            .filter_map(|day| statistics.get(&day.oid)?.index_bytes)
+            .filter(|partition| partition.range.ends_by(self.observation.now))
+            .filter(|partition| !filter.is_some_and(|filter| filter.covers_all_of(partition.range)))
+            .filter_map(|partition| statistics.get(&partition.oid)?.index_bytes)
             .filter(|bytes| *bytes > 0)
             .collect();
         index_sizes.len() >= 2 && index_sizes.iter().sum::<i64>() > SMALL_INDEXES_BYTES

@@ -1,4 +1,4 @@
-//! One inbox, as the API, the web page, the metrics and the CLI show it.
+//! One inbox, as the API, the web UI, the metrics and the CLI show it.
 
 use std::collections::BTreeMap;
 
@@ -128,12 +128,12 @@ impl InboxView {
         let policy = inbox.policy();
         let attached: Vec<PartitionView> = inbox
             .attached()
-            .map(|day| PartitionView::new(day, inbox, statistics, observation))
+            .map(|partition| PartitionView::new(partition, inbox, statistics, observation))
             .collect();
         let holds = inbox
             .partitions
             .iter()
-            .filter_map(|day| day.marker.clone())
+            .filter_map(|partition| partition.marker.clone())
             .flat_map(|marker| marker.holds)
             .collect();
 
@@ -147,8 +147,8 @@ impl InboxView {
                 .map(|retention| retention.as_secs() / SECONDS_PER_DAY),
             runway_seconds: inbox.runway_end(now).map(|end| (end - now).num_seconds()),
             bytes: total_bytes(inbox, &attached, statistics),
-            dead_rows: attached.iter().map(|day| day.dead_rows).sum(),
-            vacuums: attached.iter().map(|day| day.vacuums).sum(),
+            dead_rows: attached.iter().map(|partition| partition.dead_rows).sum(),
+            vacuums: attached.iter().map(|partition| partition.vacuums).sum(),
             doubled_messages: inbox.doubled.messages,
             filter_progress: inbox.filter_progress(),
             holds,
@@ -199,11 +199,15 @@ impl InboxView {
         observation: &Observation,
     ) {
         let now = observation.now;
-        for day in inbox.lost(now) {
+        for partition in inbox.lost(now) {
             // A truncated partition is lost but still attached, so it is listed already.
-            if day.stage != Stage::Attached {
-                self.partitions
-                    .push(PartitionView::new(day, inbox, statistics, observation));
+            if partition.stage != Stage::Attached {
+                self.partitions.push(PartitionView::new(
+                    partition,
+                    inbox,
+                    statistics,
+                    observation,
+                ));
             }
         }
 

@@ -13,8 +13,12 @@ pub(super) fn shortage_problem(inbox: &Inbox, server: &ServerState) -> Option<Pr
         return None;
     }
 
-    let max_indexes_per_day = inbox.parent.attached().map(|day| day.index_count).max()?;
-    let shortage = LockShortage::find(server, inbox.policy(), max_indexes_per_day)?;
+    let max_indexes_per_partition = inbox
+        .parent
+        .attached()
+        .map(|partition| partition.index_count)
+        .max()?;
+    let shortage = LockShortage::find(server, inbox.policy(), max_indexes_per_partition)?;
     let problem = Problem::warning(ProblemKind::LockTable, LockShortage::SUMMARY)
         .detail(format!("{}.", shortage.effect()))
         .remedy(format!("{}.", shortage.remedy()));

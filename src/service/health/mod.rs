@@ -1,4 +1,4 @@
-//! Health checks of the inboxes. The CLI, web page, API and metrics all show the same result.
+//! Health checks of the inboxes. The CLI, web UI, API and metrics all show the same result.
 
 pub(crate) mod check;
 mod commits;
@@ -7,7 +7,7 @@ mod doubled;
 mod due_steps;
 mod inbox_view;
 mod lock_table;
-mod lost_days;
+mod lost_partitions;
 mod overdue;
 mod partition_view;
 mod problem;
@@ -18,11 +18,11 @@ mod retention;
 mod simulation;
 mod snapshot;
 mod stall;
+mod status;
 mod test_inserts;
 mod test_schedule;
 #[cfg(test)]
 mod tests;
-mod verdict;
 
 pub(crate) use self::{
     inbox_view::{InboxView, Measure, NO_COUNTS},

@@ -19,17 +19,19 @@ pub(super) fn problem(
     inboxd: &Command,
 ) -> Option<Problem> {
     let (rules, conditions) = (inbox.removal_rules(), observation.conditions());
-    let is_explained = |day: &Partition| {
+    let is_explained = |partition: &Partition| {
         known
             .iter()
             .filter(|problem| problem.inboxes.is_empty() || problem.inboxes.contains(inbox.name()))
-            .any(|problem| explains(problem.kind, day))
+            .any(|problem| explains(problem.kind, partition))
     };
     let overdue: Vec<&Partition> = inbox
         .partitions
         .iter()
-        .filter(|day| overdue_at(day, rules, conditions).is_some_and(|at| at < conditions.now))
-        .filter(|day| !is_explained(day))
+        .filter(|partition| {
+            overdue_at(partition, rules, conditions).is_some_and(|at| at < conditions.now)
+        })
+        .filter(|partition| !is_explained(partition))
         .collect();
 
     let oldest = overdue.first()?;

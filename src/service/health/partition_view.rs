@@ -1,4 +1,4 @@
-//! One partition of an inbox, as the API, the web page and the CLI show it.
+//! One partition of an inbox, as the API, the web UI and the CLI show it.
 
 use chrono::{DateTime, Utc};
 use serde::Serialize;

@@ -53,17 +53,17 @@ fn severity_and_kind(defect: &Defect) -> (Status, Kind) {
         Defect::Guard(_) => (Failing, Kind::Guard),
         Defect::MissingChangeTrigger(_) => (Warning, Kind::ChangeTrigger),
         Defect::MissingCtidCheck => (Warning, Kind::CtidCheck),
-        Defect::UnprotectedDays(_) => (Warning, Kind::RowSecurity),
+        Defect::UnprotectedPartitions(_) => (Warning, Kind::RowSecurity),
         Defect::WrongIdentity(_) => (Warning, Kind::ReplicaIdentity),
         Defect::MissingKey { .. } => (Failing, Kind::MissingKey),
         Defect::OtherUniqueIndexes(_) => (Failing, Kind::ForeignIndex),
         Defect::BeforeTriggers(_) => (Failing, Kind::ForeignTrigger),
         Defect::AfterTriggers(_) => (Warning, Kind::AfterTrigger),
         Defect::Rules(_) => (Failing, Kind::ForeignRule),
-        Defect::DayConstraints(_) => (Failing, Kind::ForeignConstraint),
-        Defect::UnmarkedDays(_) => (Warning, Kind::Unmarked),
+        Defect::PartitionConstraints(_) => (Failing, Kind::ForeignConstraint),
+        Defect::UnmarkedPartitions(_) => (Warning, Kind::Unmarked),
         Defect::ExhaustedSequences(_) => (Failing, Kind::Sequence),
-        Defect::UnloggedDays(_) => (Failing, Kind::Unlogged),
+        Defect::UnloggedPartitions(_) => (Failing, Kind::Unlogged),
         Defect::ForcedRowSecurity => (Failing, Kind::RowSecurity),
         Defect::DefaultPartition(_) => (Warning, Kind::DefaultPartition),
         Defect::OtherOwner { .. } => (Failing, Kind::OtherOwner),
@@ -106,7 +106,7 @@ fn consequence(defect: &Defect) -> String {
             "This problem affects the guard trigger, which checks each insert for a duplicate in \
              other partitions. Inserts can fail."
         }
-        Defect::DayConstraints(_) => "Inserts can fail by violating the constraint.",
+        Defect::PartitionConstraints(_) => "Inserts can fail by violating the constraint.",
         Defect::MissingChangeTrigger(_) => {
             "The trigger inboxd_change is missing or was changed, so inboxd may not notice that a \
              partition is truncated."
@@ -117,7 +117,7 @@ fn consequence(defect: &Defect) -> String {
              only within one partition. Such a statement may now change unrelated rows in other \
              partitions."
         }
-        Defect::UnprotectedDays(days) => &format!(
+        Defect::UnprotectedPartitions(days) => &format!(
             "The inbox's row-level security policies do not apply when a partition is queried \
              directly. A role that may read {} directly can therefore see rows that the policies \
              hide.",
@@ -150,12 +150,12 @@ fn consequence(defect: &Defect) -> String {
              Statement-level triggers see it as an update."
         }
         Defect::Rules(_) => "Inserts with `on conflict` fail, and other inserts can be lost.",
-        Defect::UnmarkedDays(_) => {
+        Defect::UnmarkedPartitions(_) => {
             "inboxd uses the comment to recognise its partitions and to store their state. Without \
              its \"Managed by inboxd\" comment, the partition will never be removed. Its retention \
              holds are lost, and inboxd cannot detect that it has been truncated."
         }
-        Defect::UnloggedDays(_) => {
+        Defect::UnloggedPartitions(_) => {
             "The rows of an unlogged partition are lost in a crash or a failover."
         }
         Defect::ForcedRowSecurity => {
@@ -237,7 +237,7 @@ fn advice(defect: &Defect, inbox: &QualifiedName, inboxd: &Command) -> Option<St
             advice_on_foreign_objects("trigger", triggers, &hint)
         }
         Defect::Rules(rules) => advice_on_foreign_objects("rule", rules, IN_CONSUMER),
-        Defect::DayConstraints(constraints) => advice_on_foreign_objects(
+        Defect::PartitionConstraints(constraints) => advice_on_foreign_objects(
             "constraint",
             constraints,
             "If you need the constraint, define it on the inbox table instead of on a partition",
@@ -266,10 +266,10 @@ fn advice(defect: &Defect, inbox: &QualifiedName, inboxd: &Command) -> Option<St
         | Defect::Guard(_)
         | Defect::MissingChangeTrigger(_)
         | Defect::MissingCtidCheck
-        | Defect::UnprotectedDays(_)
+        | Defect::UnprotectedPartitions(_)
         | Defect::WrongIdentity(_)
-        | Defect::UnmarkedDays(_)
-        | Defect::UnloggedDays(_)
+        | Defect::UnmarkedPartitions(_)
+        | Defect::UnloggedPartitions(_)
         | Defect::OtherOwner { .. }
         | Defect::ClosedDatabase(_) => return None,
     };

@@ -144,9 +144,10 @@ fn describe_first_removal(inbox: &Inbox, now: DateTime<Utc>) -> Option<String> {
     let rules = inbox.removal_rules();
     let former_retention = inbox.safeguards_given_up().retention;
     // A second change does not restart the delay of what the first one has made expire.
-    let is_affected = |day: &&Partition| {
-        let former_expiry = day.retained_from.zip(former_retention);
-        rules.is_restarted(day) || former_expiry.is_some_and(|(from, period)| now < from + period)
+    let is_affected = |partition: &&Partition| {
+        let former_expiry = partition.retained_from.zip(former_retention);
+        rules.is_restarted(partition)
+            || former_expiry.is_some_and(|(from, period)| now < from + period)
     };
 
     let mut removals = Vec::new();
@@ -159,14 +160,14 @@ fn describe_first_removal(inbox: &Inbox, now: DateTime<Utc>) -> Option<String> {
     removals.retain(|(at, _)| *at == first_at);
 
     let last_day = Day::containing(removals.last()?.1.to.instant()?).plus(-1);
-    let days = match removals.first()?.1.from.instant().map(Day::containing) {
+    let period = match removals.first()?.1.from.instant().map(Day::containing) {
         Some(first_day) if first_day == last_day => format!("of {last_day}"),
         Some(first_day) => format!("of {first_day} to {last_day}"),
         // An adopted table has no first day.
         None => format!("up to {last_day}, including all rows of the adopted table,"),
     };
     Some(format!(
-        "The messages {days} are the first to be removed, at {} or later.",
+        "The messages {period} are the first to be removed, at {} or later.",
         format::time(first_at)
     ))
 }

@@ -8,7 +8,7 @@ use proptest::{option, prelude::*, sample::select};
 
 use super::{
     ProblemKind,
-    verdict::{Evidence, judge},
+    status::{Evidence, judge},
 };
 use crate::service::{
     fixtures::{DAY, HOUR, at, retention},
@@ -24,7 +24,8 @@ type Time = DateTime<Utc>;
 const TICK: Duration = Duration::from_hours(12);
 const TICKS: u32 = 98;
 
-/// After a downtime, the first pass of a run opens today, and the second closes all past days.
+/// After a downtime, the first pass of a run opens today, and the second closes all past
+/// partitions.
 const MAX_PASSES: u32 = 2;
 
 /// What starts the runs, and after how many ticks.
@@ -383,7 +384,7 @@ impl World {
         let inbox = self.inbox();
         let rules = inbox.removal_rules();
         let mut partitions = inbox.partitions.iter_mut();
-        let partition = partitions.find(|day| day.range.to == Bound::At(end));
+        let partition = partitions.find(|partition| partition.range.to == Bound::At(end));
         let partition = partition.unwrap();
         partition.expiry = plan::expiry_after_hold(partition, rules, released_at);
         let hold = is_held.then(|| (Day::containing(end).plus(-1), String::new()));

@@ -1,4 +1,4 @@
-//! The result of one health check. `GET /v1/status`, the web page, metrics and CLI all show it.
+//! The result of one health check. `GET /v1/status`, the web UI, metrics and CLI all show it.
 
 use std::cmp::Reverse;
 

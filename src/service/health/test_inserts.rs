@@ -252,7 +252,9 @@ fn activity_of(
 
 /// The rows of the inbox by PostgreSQL's statistics. `None` if they lack all of its partitions.
 fn committed_rows(inbox: &Inbox, statistics: &StatisticsByTable) -> Option<i64> {
-    let partitions = inbox.attached().filter_map(|day| statistics.get(&day.oid));
+    let partitions = inbox
+        .attached()
+        .filter_map(|partition| statistics.get(&partition.oid));
     partitions
         .map(|partition| partition.live)
         .reduce(i64::saturating_add)

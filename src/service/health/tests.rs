@@ -1,11 +1,11 @@
-//! Tests the health rules without a database. `tests/behaviour/health/verdict.rs` uses a real one.
+//! Tests the health rules without a database. `tests/behaviour/health/status.rs` uses a real one.
 
 use std::time::Duration;
 
 use chrono::TimeDelta;
 
 use super::{
-    verdict::{self, Evidence},
+    status::{self, Evidence},
     *,
 };
 use crate::service::{
@@ -23,7 +23,7 @@ fn day(offset: i64) -> Day {
 }
 
 fn judge(evidence: &Evidence) -> Vec<Problem> {
-    verdict::judge(evidence, &Command::default())
+    status::judge(evidence, &Command::default())
 }
 
 /// The evidence of `count` healthy inboxes at noon, after `change` was applied to each.
@@ -42,7 +42,7 @@ fn evidence_of(count: usize, change: impl Fn(&mut Inbox)) -> Evidence {
     evidence
 }
 
-fn add_day(inbox: &mut Inbox, offset: i64, stage: Stage) {
+fn add_partition(inbox: &mut Inbox, offset: i64, stage: Stage) {
     let name = inbox.name().with_suffix(&day(offset).underscored());
     inbox.partitions.insert(
         0,
@@ -53,7 +53,7 @@ fn add_day(inbox: &mut Inbox, offset: i64, stage: Stage) {
     );
 }
 
-fn remove_day(inbox: &mut Inbox, offset: i64) {
+fn remove_partition(inbox: &mut Inbox, offset: i64) {
     inbox
         .partitions
         .retain(|partition| partition.range != day(offset).into());
@@ -103,7 +103,7 @@ fn after_more_than_a_day_without_a_run_the_remedy_names_the_service() {
     for (hours, is_service, names_service) in
         [(23, false, false), (25, false, true), (25, true, false)]
     {
-        let mut evidence = evidence_of(1, |inbox| remove_day(inbox, 3));
+        let mut evidence = evidence_of(1, |inbox| remove_partition(inbox, 3));
         evidence.observation.schedule_interval = is_service.then_some(Duration::from_secs(600));
         evidence.last_run = Some(RunRecord {
             started_at: evidence.observation.now - TimeDelta::hours(hours),
@@ -117,7 +117,7 @@ fn after_more_than_a_day_without_a_run_the_remedy_names_the_service() {
 #[test]
 fn twenty_inboxes_with_one_cause_are_one_problem() {
     let problem = only_problem(&with_refused_run(evidence_of(20, |inbox| {
-        remove_day(inbox, 3)
+        remove_partition(inbox, 3)
     })));
     assert_eq!(problem.title, "20 inboxes: no partition for Fri 25 Dec");
     assert_eq!(problem.detail.matches("permission denied").count(), 1);
@@ -147,7 +147,7 @@ fn failed_inserts_are_one_problem_for_each_sqlstate() {
 #[test]
 fn a_missing_partition_is_failing_only_when_inserts_need_it() {
     for (offset, severity) in [(0, Status::Failing), (1, Status::Warning)] {
-        let problem = only_problem(&evidence_of(1, |inbox| remove_day(inbox, offset)));
+        let problem = only_problem(&evidence_of(1, |inbox| remove_partition(inbox, offset)));
         assert_eq!(problem.kind, ProblemKind::MissingPartition);
         assert_eq!(problem.severity, severity);
     }
@@ -172,8 +172,10 @@ fn the_remedy_follows_from_the_catalog_and_not_from_the_error() {
 
 #[test]
 fn a_failure_that_is_no_longer_due_is_forgotten() {
-    let last_run =
-        with_refused_run(evidence_of(1, |inbox| add_day(inbox, -20, Stage::Attached))).last_run;
+    let last_run = with_refused_run(evidence_of(1, |inbox| {
+        add_partition(inbox, -20, Stage::Attached)
+    }))
+    .last_run;
     assert_eq!(
         judge(&Evidence {
             last_run,
@@ -200,16 +202,16 @@ fn a_failed_run_is_reported_once_whatever_else_is_wrong() {
         [ProblemKind::AfterTrigger, ProblemKind::RunFailed]
     );
     assert_eq!(
-        kinds(|inbox| remove_day(inbox, 3)),
+        kinds(|inbox| remove_partition(inbox, 3)),
         [ProblemKind::MissingPartition]
     );
 }
 
 #[test]
-fn many_days_that_cannot_be_removed_are_one_problem() {
+fn many_partitions_that_cannot_be_removed_are_one_problem() {
     let evidence = with_refused_run(evidence_of(1, |inbox| {
-        add_day(inbox, -20, Stage::Attached);
-        add_day(inbox, -21, Stage::Attached);
+        add_partition(inbox, -20, Stage::Attached);
+        add_partition(inbox, -21, Stage::Attached);
     }));
     assert_eq!(
         only_problem(&evidence).title,
@@ -219,7 +221,7 @@ fn many_days_that_cannot_be_removed_are_one_problem() {
 
 #[test]
 fn an_overdue_partition_is_reported_unless_another_problem_explains_it() {
-    let overdue = || evidence_of(1, |inbox| add_day(inbox, -20, Stage::Attached));
+    let overdue = || evidence_of(1, |inbox| add_partition(inbox, -20, Stage::Attached));
     let problem = only_problem(&overdue());
     assert_eq!(problem.title, "inbox1: a partition is overdue for removal");
     assert!(problem.remedy.unwrap().contains("schedule.cron"));
@@ -240,7 +242,7 @@ fn an_overdue_partition_is_reported_unless_another_problem_explains_it() {
 }
 
 #[test]
-fn the_day_that_is_due_at_midnight_is_a_warning_only_after_a_run_has_had_its_turn() {
+fn the_partition_that_is_due_at_midnight_is_a_warning_only_after_a_run_has_had_time() {
     for (minutes, problems) in [(1, 0), (20, 1)] {
         let mut evidence = evidence_of(1, |_| {});
         evidence.observation.now = day(1).start() + TimeDelta::minutes(minutes);
@@ -249,7 +251,7 @@ fn the_day_that_is_due_at_midnight_is_a_warning_only_after_a_run_has_had_its_tur
     }
 }
 
-/// The kinds of the problems, if the indexes of the days from 18 on have these sizes.
+/// The kinds of the problems, if the indexes of the partitions from 18 on have these sizes.
 fn kinds_with_indexes(facts: &Facts, megabytes: [i64; 5]) -> String {
     let inbox = facts.inbox();
     let mut evidence = Evidence::default();

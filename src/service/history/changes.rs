@@ -2,14 +2,14 @@
 
 use chrono::{DateTime, Utc};
 
-use super::{exposures, problems};
+use super::{gaps, problems};
 use crate::service::{
     error::Result,
     inbox::{QualifiedName, Scope},
     postgres::{Event, OpenProblem, Sql, Store, store},
 };
 
-/// The problems that one health check saw, or the exposures that one run saw.
+/// The problems that one health check saw, or the gaps that one run saw.
 pub(crate) struct SeenProblems {
     pub(crate) at: DateTime<Utc>,
     pub(crate) problems: Vec<OpenProblem>,
@@ -22,15 +22,15 @@ pub(crate) enum Coverage {
     Nothing,
     /// The problems of the database and of the inboxes in the scope, except those with these keys.
     Problems { scope: Scope, except: Vec<String> },
-    /// The exposures with these keys.
-    Exposures { keys: Vec<String> },
+    /// The gaps with these keys.
+    Gaps { keys: Vec<String> },
 }
 
 /// A problem that has begun or ended, with one row of `inboxd.problems` for each affected inbox.
 pub(crate) struct Change {
     pub(crate) transition: Transition,
     pub(crate) rows: Vec<OpenProblem>,
-    /// The event for the history. `None` when an exposure begins, because only its end is logged.
+    /// The event for the history. `None` when a gap begins, because only its end is logged.
     pub(crate) event: Option<Event>,
 }
 
@@ -73,10 +73,10 @@ impl Coverage {
             Self::Problems { scope, except } => {
                 let inbox = problem.inbox.as_ref();
                 let is_in_scope = inbox.is_none_or(|inbox| scope.includes(inbox));
-                // Only a run ends an exposure, so a health check leaves it open.
-                is_in_scope && !problem.is_exposure() && !except.contains(&problem.key)
+                // Only a run ends a gap, so a health check leaves it open.
+                is_in_scope && !problem.is_gap() && !except.contains(&problem.key)
             }
-            Self::Exposures { keys } => keys.contains(&problem.key),
+            Self::Gaps { keys } => keys.contains(&problem.key),
         }
     }
 }
@@ -98,8 +98,8 @@ impl Change {
     }
 }
 
-/// Returns the one event for all rows of a change, which have the same cause. `None` when an
-/// exposure begins, because the event at its end reports the whole period.
+/// Returns the one event for all rows of a change, which have the same cause. `None` when a
+/// gap begins, because the event at its end reports the whole period.
 fn event_of_change(
     transition: Transition,
     rows: &[OpenProblem],
@@ -109,9 +109,9 @@ fn event_of_change(
     let inboxes: Vec<QualifiedName> = rows.iter().filter_map(|row| row.inbox.clone()).collect();
 
     let event = match transition {
-        Transition::Began if first.is_exposure() => return None,
+        Transition::Began if first.is_gap() => return None,
         Transition::Began => problems::began_event(first, &inboxes),
-        Transition::Ended if first.is_exposure() => exposures::ended_event(first, &inboxes, at),
+        Transition::Ended if first.is_gap() => gaps::ended_event(first, &inboxes, at),
         Transition::Ended => problems::ended_event(first, &inboxes, at),
     };
     Some(Event {

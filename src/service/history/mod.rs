@@ -1,11 +1,12 @@
-//! Tracks when problems and exposures begin and end, and writes each change into the history.
+//! Tracks when problems and deduplication gaps begin and end, and writes each change into the
+//! history.
 //!
-//! Health checks report problems here, and runs report exposures before they repair the cause. Both
+//! Health checks report problems here, and runs report gaps before they repair the cause. Both
 //! are compared with the table `inboxd.problems`, so each change is recorded once, however many
 //! processes see it.
 
 mod changes;
-pub(crate) mod exposures;
+pub(crate) mod gaps;
 mod problems;
 
 pub(crate) use self::changes::{Coverage, SeenProblems, Transition};

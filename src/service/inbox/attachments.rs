@@ -82,7 +82,7 @@ mod tests {
         unchecked
     }
 
-    /// Attaches the table `part` beneath day 18.
+    /// Attaches the table `part` beneath partition 18.
     fn attach_subpartition(facts: &mut Facts) {
         facts.table.attachments.push(Attachment {
             name: name("days.part"),

@@ -41,7 +41,7 @@ pub(crate) enum Defect {
     #[error("a delete by ctid could also remove unrelated rows in other partitions")]
     MissingCtidCheck,
     #[error("row-level security is not enabled on some partitions")]
-    UnprotectedDays(Vec<QualifiedName>),
+    UnprotectedPartitions(Vec<QualifiedName>),
     #[error("the replica identity is unsuitable for logical replication")]
     WrongIdentity(Vec<QualifiedName>),
     #[error("a partition has no unique index on the message key")]
@@ -62,13 +62,13 @@ pub(crate) enum Defect {
     #[error("a rule rewrites inserts or updates")]
     Rules(Vec<TableObject>),
     #[error("a partition has a constraint that the inbox table does not have")]
-    DayConstraints(Vec<TableObject>),
+    PartitionConstraints(Vec<TableObject>),
     #[error("inboxd's comment on a partition was replaced or removed")]
-    UnmarkedDays(Vec<QualifiedName>),
+    UnmarkedPartitions(Vec<QualifiedName>),
     #[error("a sequence has reached its maximum value")]
     ExhaustedSequences(Vec<QualifiedName>),
     #[error("a partition is unlogged")]
-    UnloggedDays(Vec<QualifiedName>),
+    UnloggedPartitions(Vec<QualifiedName>),
     #[error("forced row-level security hides stored messages from the guard trigger")]
     ForcedRowSecurity,
     #[error("a default partition prevents the removal of expired partitions")]
@@ -111,15 +111,15 @@ impl Defect {
             | Self::TakenOverByCitus(_)
             | Self::MissingChangeTrigger(_)
             | Self::MissingCtidCheck
-            | Self::UnprotectedDays(_)
+            | Self::UnprotectedPartitions(_)
             | Self::WrongIdentity(_)
             | Self::UnreadablePolicy
             | Self::OtherUniqueIndexes(_)
             | Self::AfterTriggers(_)
-            | Self::DayConstraints(_)
-            | Self::UnmarkedDays(_)
+            | Self::PartitionConstraints(_)
+            | Self::UnmarkedPartitions(_)
             | Self::ExhaustedSequences(_)
-            | Self::UnloggedDays(_)
+            | Self::UnloggedPartitions(_)
             | Self::ForcedRowSecurity
             | Self::DefaultPartition(_)
             | Self::OtherOwner { .. }

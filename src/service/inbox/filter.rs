@@ -191,8 +191,8 @@ impl FilterPlanner {
     ) -> Self {
         partitions.sort();
         partitions.dedup();
-        let days = |time: Duration| time.as_secs().div_ceil(86_400).cast_signed();
-        let retention_days = policy.retention.map_or(0, days);
+        let whole_days = |time: Duration| time.as_secs().div_ceil(86_400).cast_signed();
+        let retention_days = policy.retention.map_or(0, whole_days);
 
         // If partitions outlive their retention, longer segments keep the number of segments low.
         let closed = partitions
@@ -205,7 +205,7 @@ impl FilterPlanner {
             partitions,
             has_default_partition,
             closed_before,
-            lifetime_days: retention_days + days(policy.removal_delay),
+            lifetime_days: retention_days + whole_days(policy.removal_delay),
             segment_days: segment_days.max(1),
             temp_file_limit_bytes,
         }

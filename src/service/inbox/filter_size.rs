@@ -242,13 +242,13 @@ mod tests {
     #[derive(Default)]
     struct Model {
         filter: Option<Filter>,
-        days: Vec<ModelDay>,
+        partitions: Vec<ModelPartition>,
     }
 
-    struct ModelDay {
+    struct ModelPartition {
         day: Day,
         messages: i64,
-        /// The fewest buckets that the filter has had since this day was added.
+        /// The fewest buckets that the filter has had since this partition was added.
         fewest_buckets: i64,
     }
 
@@ -260,13 +260,17 @@ mod tests {
             };
             let base = self.filter.as_ref();
             let yesterday = base.map_or(day(1), |base| base.until);
-            self.days.push(ModelDay {
+            self.partitions.push(ModelPartition {
                 day: yesterday,
                 messages,
                 fewest_buckets: i64::MAX,
             });
 
-            let stored = self.days.iter().rev().take(retention_days as usize + 1);
+            let stored = self
+                .partitions
+                .iter()
+                .rev()
+                .take(retention_days as usize + 1);
             let ranges = stored.map(|it| Range::from(it.day)).collect();
             let planner = FilterPlanner::new(ranges, false, yesterday.plus(1), &policy, None);
             let segment = Segment {
@@ -276,9 +280,10 @@ mod tests {
             let next = planner.next(base, &[PendingSegment { segment, bytes: 0 }]);
 
             let oldest = next.segments[0].from;
-            self.days.retain(|it| Bound::At(it.day.start()) >= oldest);
-            for day in &mut self.days {
-                day.fewest_buckets = day.fewest_buckets.min(next.buckets);
+            self.partitions
+                .retain(|it| Bound::At(it.day.start()) >= oldest);
+            for partition in &mut self.partitions {
+                partition.fewest_buckets = partition.fewest_buckets.min(next.buckets);
             }
             self.filter = Some(Filter {
                 buckets: next.buckets,
@@ -300,15 +305,15 @@ mod tests {
         }
 
         fn fingerprints_per_bucket(&self) -> i64 {
-            let thousandths = |it: &ModelDay| it.messages * 1_000 / it.fewest_buckets;
-            self.days.iter().map(thousandths).sum::<i64>() / 1_000
+            let thousandths = |it: &ModelPartition| it.messages * 1_000 / it.fewest_buckets;
+            self.partitions.iter().map(thousandths).sum::<i64>() / 1_000
         }
 
         /// The size with the index and with the unused space in the pages, rounded up.
         fn bytes_per_message(&self) -> i64 {
             let rows_per_page = 8_168 / (self.fingerprints_per_bucket() * 4 + 60);
             let bytes = self.filter.as_ref().unwrap().buckets * (8_192 / rows_per_page + 22);
-            let messages: i64 = self.days.iter().map(|it| it.messages).sum();
+            let messages: i64 = self.partitions.iter().map(|it| it.messages).sum();
             (bytes + messages - 1) / messages
         }
     }
@@ -344,7 +349,7 @@ mod tests {
 
     /// The daily messages of exponential and of linear growth from 1,000 to `last_rate`.
     fn growth_curves(days: u32, last_rate: f64) -> [Vec<i64>; 2] {
-        let progress = (0..=days).map(|day| f64::from(day) / f64::from(days));
+        let progress = (0..=days).map(|elapsed| f64::from(elapsed) / f64::from(days));
         let exponential = |progress: f64| (1e3 * (last_rate / 1e3).powf(progress)) as i64;
         let linear = |progress: f64| (1e3 + last_rate * progress) as i64;
         [

@@ -37,7 +37,7 @@ pub(crate) struct GuardState {
     /// The days that the guard checks for rows which an old snapshot cannot see. A day is added
     /// here before inserts may use it.
     pub(crate) known_days: BTreeSet<Day>,
-    /// The table of key hashes of the closed days. The guard searches the days that it lacks.
+    /// The table of key hashes of the closed partitions. The guard searches those that it lacks.
     pub(crate) filter: Option<Filter>,
     /// Whether `inboxd repair` asked for a new filter. It is built even if maintenance is paused.
     pub(crate) is_filter_requested: bool,
@@ -51,7 +51,8 @@ pub(crate) struct GuardState {
 }
 
 impl GuardState {
-    /// A new guard that accepts rows for one day. It has no filter yet, so it searches all days.
+    /// A new guard that accepts rows for one day. It has no filter yet, so it searches all
+    /// partitions.
     pub(crate) fn new(seed: i64, day: Day) -> Self {
         Self {
             version: marker::VERSION,

@@ -26,7 +26,7 @@ pub(crate) struct Inbox {
     /// The partitions, sorted by range. A default partition is not included.
     pub(crate) partitions: Vec<Partition>,
     /// Detached partitions of any inbox that lost inboxd's comment. Their names are still taken.
-    pub(crate) abandoned_days: Vec<QualifiedName>,
+    pub(crate) abandoned_partitions: Vec<QualifiedName>,
     pub(crate) guard: Option<GuardState>,
     pub(crate) defects: Vec<Defect>,
     pub(crate) doubled: Doubled,
@@ -56,7 +56,7 @@ impl Inbox {
             configured: Safeguards::default(),
             lock_timeout: None,
             partitions: Vec::new(),
-            abandoned_days: Vec::new(),
+            abandoned_partitions: Vec::new(),
             guard: None,
             defects: Vec::new(),
             doubled: Doubled::default(),
@@ -140,14 +140,15 @@ impl Inbox {
         }
         let former = RemovalRules::of_stored(&self.stored);
         // The new restart replaces the last one, so it must include what no run has applied yet.
-        let awaits_restart = |day: &Partition| {
-            day.expiry.is_some_and(|expiry| !expiry.is_interrupted)
-                && former.counted(day, now).is_none()
+        let awaits_restart = |partition: &Partition| {
+            partition
+                .expiry
+                .is_some_and(|expiry| !expiry.is_interrupted)
+                && former.counted(partition, now).is_none()
         };
-        let spared = self
-            .partitions
-            .iter()
-            .take_while(|day| former.has_expired(day, now) && !awaits_restart(day));
+        let spared = self.partitions.iter().take_while(|partition| {
+            former.has_expired(partition, now) && !awaits_restart(partition)
+        });
         spared.last()?.range.to.instant()
     }
 
@@ -189,7 +190,8 @@ impl Inbox {
         }
     }
 
-    /// The guard's filter of key hashes. `None` if there is no guard, or it searches all days.
+    /// The guard's filter of key hashes. `None` if there is no guard, or it searches all
+    /// partitions.
     pub(crate) fn filter(&self) -> Option<&Filter> {
         self.guard.as_ref()?.filter.as_ref()
     }
@@ -201,14 +203,14 @@ impl Inbox {
             searched_partitions: self.searched_partitions(),
             ..FilterProgress::default()
         };
-        for day in self
+        for partition in self
             .attached()
-            .filter(|day| day.range.ends_by(closed_before))
+            .filter(|partition| partition.range.ends_by(closed_before))
         {
             progress.closed_partitions += 1;
             if self
                 .filter()
-                .is_some_and(|filter| filter.covers_all_of(day.range))
+                .is_some_and(|filter| filter.covers_all_of(partition.range))
             {
                 progress.covered_partitions += 1;
             }
@@ -225,8 +227,8 @@ impl Inbox {
         let parent = &self.parent;
         let first_open = guard.open.first_open.number();
         let (filter, last_day) = match parent.objects.as_ref().and_then(|it| it.latest_day) {
-            Some(day) if day == i64::from(BYPASSED) => (None, first_open),
-            day => (self.filter(), day.unwrap_or_default().max(first_open)),
+            Some(latest) if latest == i64::from(BYPASSED) => (None, first_open),
+            latest => (self.filter(), latest.unwrap_or_default().max(first_open)),
         };
         let is_searched = |range: Range| {
             let first_day = range.from.instant().map(Day::containing);
@@ -240,8 +242,8 @@ impl Inbox {
         let nested = leaves.count().saturating_sub(plain.count());
         parent
             .attached()
-            .filter(|day| day.range().is_none_or(is_searched))
-            .map(|day| if day.is_partitioned { nested } else { 1 })
+            .filter(|partition| partition.range().is_none_or(is_searched))
+            .map(|partition| if partition.is_partitioned { nested } else { 1 })
             .sum()
     }
 
@@ -264,15 +266,15 @@ impl Inbox {
 
     /// The partitions that lack the trigger which detects `truncate`. The list is empty if only the
     /// trigger's function is damaged, and `None` if nothing is wrong.
-    pub(crate) fn days_without_change_trigger(&self) -> Option<&[QualifiedName]> {
+    pub(crate) fn partitions_without_change_trigger(&self) -> Option<&[QualifiedName]> {
         self.defects.iter().find_map(|defect| match defect {
-            Defect::MissingChangeTrigger(days) => Some(days.as_slice()),
+            Defect::MissingChangeTrigger(partitions) => Some(partitions.as_slice()),
             _ => None,
         })
     }
 
     /// Why the inbox could accept a duplicate right now. `None` if it refuses all duplicates.
-    pub(crate) fn exposure(&self, now: DateTime<Utc>) -> Option<String> {
+    pub(crate) fn gap(&self, now: DateTime<Utc>) -> Option<String> {
         let defect = self
             .defects
             .iter()
@@ -281,75 +283,78 @@ impl Inbox {
             return Some(defect.to_string());
         }
 
-        let Some(day) = self.lost(now).next() else {
-            return self.unlogged(now).map(|day| {
+        let Some(partition) = self.lost(now).next() else {
+            return self.unlogged(now).map(|partition| {
                 format!(
                     "the partition {} was unlogged. If the server crashed or failed over in that \
                      time, its messages are no longer recognised as duplicates",
-                    day.name
+                    partition.name
                 )
             });
         };
-        let cause = match day.stage {
+        let cause = match partition.stage {
             Stage::Detached(_) | Stage::Detaching(_) => {
-                format!("the partition {} was detached", day.name)
+                format!("the partition {} was detached", partition.name)
             }
             Stage::Attached | Stage::Gone => format!(
                 "the partition {} was dropped or truncated. Unless it is restored, its messages \
                  are no longer recognised as duplicates",
-                day.name
+                partition.name
             ),
         };
         Some(cause)
     }
 
     /// Finds an unlogged partition with messages that have not expired. A crash empties it without
-    /// a trace, so it counts as an exposure.
+    /// a trace, so it counts as a deduplication gap.
     fn unlogged(&self, now: DateTime<Utc>) -> Option<&Partition> {
         let names = self.defects.iter().find_map(|defect| match defect {
-            Defect::UnloggedDays(names) => Some(names),
+            Defect::UnloggedPartitions(names) => Some(names),
             _ => None,
         })?;
         let rules = self.removal_rules();
-        self.attached().find(|day| {
-            names.contains(&day.name) && self.has_begun(day, now) && !rules.has_expired(day, now)
+        self.attached().find(|partition| {
+            names.contains(&partition.name)
+                && self.has_begun(partition, now)
+                && !rules.has_expired(partition, now)
         })
     }
 
-    /// Whether an exposure could leave a message in two days. A day that was dropped or truncated
-    /// cannot, because its rows are gone. A UUIDv7 id belongs to one day only. Without a unique
-    /// key, both rows end up in one day, and the step that restores the key counts them.
+    /// Whether a deduplication gap could leave a message in two partitions. A partition that was
+    /// dropped or truncated cannot, because its rows are gone. A UUIDv7 id belongs to one partition
+    /// only. Without a unique key, both rows end up in one partition, and the step that restores
+    /// the key counts them.
     pub(crate) fn can_store_twice(&self, now: DateTime<Utc>) -> bool {
         let has_defect = self.defects.iter().any(|defect| {
             defect.can_double_messages() && !matches!(defect, Defect::MissingKey { .. })
         });
-        let has_detached_day = self
+        let has_detached_partition = self
             .lost(now)
-            .any(|day| matches!(day.stage, Stage::Detached(_) | Stage::Detaching(_)));
-        self.partition_by == PartitionBy::InboxDay && (has_defect || has_detached_day)
+            .any(|partition| matches!(partition.stage, Stage::Detached(_) | Stage::Detaching(_)));
+        self.partition_by == PartitionBy::InboxDay && (has_defect || has_detached_partition)
     }
 
     /// The adopted table, if it has no unique key because it is itself partitioned.
     pub(crate) fn keyless_table(&self) -> Option<&Relation> {
         self.parent
             .attached()
-            .find(|day| day.is_adopted() && day.is_partitioned)
+            .find(|partition| partition.is_adopted() && partition.is_partitioned)
     }
 
     /// Sets each partition's `retained_from` to the time at which it was closed to inserts, or to
     /// its end if that is later. While inboxd is down, the last partition may get rows for weeks,
     /// and those must not expire early.
     pub(crate) fn set_retention_starts(&mut self) {
-        // A UUIDv7 inbox closes no days, so each retention starts at the end of the range.
+        // A UUIDv7 inbox closes no partitions, so each retention starts at the end of the range.
         if self.partition_by != PartitionBy::InboxDay {
             return;
         }
-        for day in &mut self.partitions {
+        for partition in &mut self.partitions {
             let closed_at = self
                 .guard
                 .as_ref()
-                .and_then(|guard| guard.closed_at(day.range));
-            day.retained_from = match (closed_at, day.range.to) {
+                .and_then(|guard| guard.closed_at(partition.range));
+            partition.retained_from = match (closed_at, partition.range.to) {
                 (Some(closed_at), Bound::At(end)) => Some(closed_at.max(end)),
                 // The partition can still get rows.
                 (None, _) | (_, Bound::Min | Bound::Max) => None,
@@ -361,8 +366,9 @@ impl Inbox {
     /// starts over a day from now. A smaller error does little harm.
     pub(crate) fn closed_in_future(&self, now: DateTime<Utc>) -> impl Iterator<Item = &Partition> {
         let tomorrow = now + TimeDelta::days(1);
-        self.attached().filter(move |day| {
-            day.range.ends_by(now) && day.retained_from.is_some_and(|from| from > tomorrow)
+        self.attached().filter(move |partition| {
+            partition.range.ends_by(now)
+                && partition.retained_from.is_some_and(|from| from > tomorrow)
         })
     }
 
@@ -388,39 +394,44 @@ impl Inbox {
     }
 
     /// Whether inserts have reached this partition, so that it may have rows.
-    pub(crate) fn has_begun(&self, day: &Partition, now: DateTime<Utc>) -> bool {
-        day.range.from <= Bound::At(self.insert_time(now))
+    pub(crate) fn has_begun(&self, partition: &Partition, now: DateTime<Utc>) -> bool {
+        partition.range.from <= Bound::At(self.insert_time(now))
     }
 
-    /// Whether a day was dropped, truncated or detached within its retention, and no operator has
-    /// acknowledged that. An acknowledgement clears the damage or deletes the record of the day.
-    pub(crate) fn is_lost(&self, day: &Partition, now: DateTime<Utc>) -> bool {
-        let has_lost_rows = match day.stage {
-            Stage::Attached => day.is_damaged(),
-            // An undo detaches a day only after it has moved all rows out of it.
-            Stage::Detaching(_) | Stage::Detached(_) if self.is_pinned() && day.is_removing() => {
+    /// Whether a partition was dropped, truncated or detached within its retention, and no operator
+    /// has acknowledged that. An acknowledgement clears the damage or deletes the record of the
+    /// partition.
+    pub(crate) fn is_lost(&self, partition: &Partition, now: DateTime<Utc>) -> bool {
+        let has_lost_rows = match partition.stage {
+            Stage::Attached => partition.is_damaged(),
+            // An undo detaches a partition only after it has moved all rows out of it.
+            Stage::Detaching(_) | Stage::Detached(_)
+                if self.is_pinned() && partition.is_removing() =>
+            {
                 false
             }
-            Stage::Detaching(_) | Stage::Detached(_) | Stage::Gone => self.has_begun(day, now),
+            Stage::Detaching(_) | Stage::Detached(_) | Stage::Gone => {
+                self.has_begun(partition, now)
+            }
         };
         // A removal by a process that is configured to keep less is no loss.
-        let rules = if day.is_removing() {
+        let rules = if partition.is_removing() {
             RemovalRules::of_stored(&self.stored)
         } else {
             self.removal_rules()
         };
-        has_lost_rows && !rules.has_expired(day, now)
+        has_lost_rows && !rules.has_expired(partition, now)
     }
 
-    /// The days that are lost. See [`Inbox::is_lost`].
+    /// The partitions that are lost. See [`Inbox::is_lost`].
     pub(crate) fn lost(&self, now: DateTime<Utc>) -> impl Iterator<Item = &Partition> {
         self.partitions
             .iter()
-            .filter(move |day| self.is_lost(day, now))
+            .filter(move |partition| self.is_lost(partition, now))
     }
 
     /// When the partitions created in advance run out, `now` at the earliest. `None` if they never
-    /// do, as when an undo has pinned all inserts to one day.
+    /// do, as when an undo has pinned all inserts to one partition.
     pub(crate) fn runway_end(&self, now: DateTime<Utc>) -> Option<DateTime<Utc>> {
         if self.is_pinned() {
             return None;
@@ -446,7 +457,7 @@ impl Inbox {
         self.parent.default_partition().is_some()
             || self
                 .attached()
-                .any(|day| day.range.contains(self.insert_time(now)))
+                .any(|partition| partition.range.contains(self.insert_time(now)))
     }
 
     /// A time within the partition that a message inserted at `now` goes to.
@@ -505,7 +516,7 @@ mod tests {
             { inbox.partitions.pop(); } => Some(3 * DAY);
             { inbox.partitions.remove(1); } => None;
             { inbox.partitions.drain(..2); retain_for(&mut inbox, 1) } => Some(2 * DAY);
-            // Day 18 had expired before the change, so its removal is routine.
+            // Partition 18 had expired before the change, so its removal is routine.
             { inbox.partitions.remove(0); } => Some(3 * DAY);
         }
     }
@@ -535,23 +546,23 @@ mod tests {
     }
 
     #[test]
-    fn a_day_is_lost_if_it_had_messages_that_have_not_expired() {
+    fn a_partition_is_lost_if_it_had_messages_that_have_not_expired() {
         let begin_removal = |facts: &mut Facts| {
             facts.detach(20);
             facts.row(20).is_removing = true;
         };
         cases! {
             given facts = Facts::guarded();
-            check brief(facts.inbox().lost(facts.conditions.now).map(|day| &day.name));
+            check brief(facts.inbox().lost(facts.conditions.now).map(|partition| &partition.name));
 
             unchanged() => "";
-            facts.drop_day(19) => "19";
+            facts.drop_partition(19) => "19";
             facts.detach(22) => "22";
             facts.truncate(20) => "20";
             facts.hold(20) => "";
             facts.truncate(18) => "";
             { facts.truncate(18); facts.configure_retention(30) } => "18";
-            { facts.drop_day(18); facts.configure_retention(30) } => "18";
+            { facts.drop_partition(18); facts.configure_retention(30) } => "18";
             { facts.detach(18); facts.row(18).is_removing = true; facts.configure_retention(30) }
                 => "";
             facts.detach(23) => "";
@@ -562,15 +573,15 @@ mod tests {
     }
 
     #[test]
-    fn an_inbox_is_exposed_by_a_lost_day_or_by_a_defect_that_lets_duplicates_in() {
+    fn a_gap_is_caused_by_a_lost_partition_or_by_a_defect_that_lets_duplicates_in() {
         cases! {
             given facts = Facts::guarded();
-            check brief(facts.inbox().exposure(facts.conditions.now));
+            check brief(facts.inbox().gap(facts.conditions.now));
 
             unchanged() => "";
-            facts.day(18).is_unlogged = true => "";
-            facts.day(23).is_unlogged = true => "";
-            facts.day(20).is_unlogged = true
+            facts.partition(18).is_unlogged = true => "";
+            facts.partition(23).is_unlogged = true => "";
+            facts.partition(20).is_unlogged = true
                 => "the partition 20 was unlogged. If the server crashed or failed over in that \
                     time, its messages are no longer recognised as duplicates";
             facts.function("day").all_may_execute = false => "";
@@ -578,14 +589,14 @@ mod tests {
                 => "the guard trigger that detects duplicates is missing or disabled";
             facts.table.rules.push(id("skip")) => "a rule rewrites inserts or updates";
             facts.detach(20) => "the partition 20 was detached";
-            facts.drop_day(20)
+            facts.drop_partition(20)
                 => "the partition 20 was dropped or truncated. Unless it is restored, its \
                     messages are no longer recognised as duplicates";
         }
     }
 
     #[test]
-    fn the_retention_of_a_day_starts_when_it_can_get_no_more_rows() {
+    fn the_retention_of_a_partition_starts_when_it_can_get_no_more_rows() {
         let close_at = |facts: &mut Facts, time| {
             facts.change_guard(|state| state.closings = [(day(22), time)].into());
         };
@@ -608,7 +619,7 @@ mod tests {
             check facts.inbox().runway_end(facts.conditions.now);
 
             unchanged() => Some(at(25, 0));
-            facts.drop_day(23) => Some(at(23, 0));
+            facts.drop_partition(23) => Some(at(23, 0));
             facts.detach(22) => Some(at(22, 12));
             facts.table.partitions.push(partition(25)) => Some(at(25, 0));
             facts.conditions.now = at(28, 6) => Some(at(28, 6));
@@ -631,19 +642,19 @@ mod tests {
 
             unchanged() => true;
             facts.conditions.now = at(25, 0) => false;
-            { facts.conditions.now = at(25, 0); facts.day(18).bound = Some("DEFAULT".into()) }
+            { facts.conditions.now = at(25, 0); facts.partition(18).bound = Some("DEFAULT".into()) }
                 => true;
         }
     }
 
     #[test]
-    fn the_days_without_a_change_trigger_are_those_of_the_defect() {
+    fn the_partitions_without_a_change_trigger_are_those_of_the_defect() {
         cases! {
             given facts = Facts::guarded();
-            check facts.inbox().days_without_change_trigger().map(brief).as_deref();
+            check facts.inbox().partitions_without_change_trigger().map(brief).as_deref();
 
             unchanged() => None;
-            facts.day(20).triggers.clear() => Some("20");
+            facts.partition(20).triggers.clear() => Some("20");
             facts.function("note_change").checksum.clear() => Some("");
         }
     }

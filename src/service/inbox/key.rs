@@ -38,7 +38,10 @@ impl Key {
     fn of_guarded_inbox(table: &Parent) -> Option<Self> {
         let of_trigger = Self::new(table, &table.key_trigger_columns);
         if let Some(key) = &of_trigger
-            && table.partitions.iter().any(|day| key.is_unique_in(day))
+            && table
+                .partitions
+                .iter()
+                .any(|partition| key.is_unique_in(partition))
         {
             return of_trigger;
         }
@@ -82,7 +85,7 @@ impl Key {
             indexes = table
                 .partitions
                 .iter()
-                .flat_map(|day| &day.unique_indexes)
+                .flat_map(|partition| &partition.unique_indexes)
                 .filter(is_key_with_id)
                 .collect();
         }
@@ -157,8 +160,8 @@ impl Key {
         table
             .partitions
             .iter()
-            .filter(|day| !day.is_partitioned)
-            .map(|day| self.other_indexes(day).count())
+            .filter(|partition| !partition.is_partitioned)
+            .map(|partition| self.other_indexes(partition).count())
             .min()
             .unwrap_or_default()
     }
@@ -196,8 +199,8 @@ mod tests {
 
     fn remove_indexes(facts: &mut Facts) {
         facts.table.unique_indexes.clear();
-        for day in &mut facts.table.partitions {
-            day.unique_indexes.clear();
+        for partition in &mut facts.table.partitions {
+            partition.unique_indexes.clear();
         }
     }
 
@@ -230,7 +233,7 @@ mod tests {
                 store_key(&mut facts, &["message_id", "consumer"]);
                 facts.table.unique_indexes.push(index_on(&wide));
             } => "(consumer, message_id)";
-            { remove_indexes(&mut facts); facts.day(20).unique_indexes.push(index_on(&wide)) }
+            { remove_indexes(&mut facts); facts.partition(20).unique_indexes.push(index_on(&wide)) }
                 => "(consumer, message_id)";
             { remove_indexes(&mut facts); store_key(&mut facts, &wide) }
                 => "(consumer, message_id)";
@@ -277,8 +280,8 @@ mod tests {
     fn other_keys_are_counted_when_the_key_is_first_stored() {
         let with_serial = Facts::guarded().with(|facts| {
             store_key(facts, &[]);
-            for day in &mut facts.table.partitions {
-                day.unique_indexes.push(index_on(&["serial"]));
+            for partition in &mut facts.table.partitions {
+                partition.unique_indexes.push(index_on(&["serial"]));
             }
         });
         cases! {
@@ -286,8 +289,9 @@ mod tests {
             check facts.inbox().stored.other_keys;
 
             unchanged() => 1;
-            facts.day(20).unique_indexes.pop() => 0;
-            { facts.day(18).unique_indexes.clear(); facts.adopt().is_partitioned = true } => 1;
+            facts.partition(20).unique_indexes.pop() => 0;
+            { facts.partition(18).unique_indexes.clear(); facts.adopt().is_partitioned = true }
+                => 1;
             store_key(&mut facts, &["message_id"]) => 0;
         }
     }

@@ -5,6 +5,7 @@ mod attachments;
 mod day;
 mod defect;
 mod doubled;
+mod expiry;
 mod facts;
 mod filter;
 mod filter_size;
@@ -27,6 +28,7 @@ pub(crate) use self::{
     day::Day,
     defect::{Defect, GuardDefect, MissingAccess},
     doubled::Doubled,
+    expiry::{Expiry, GracePeriod, RemovalRules},
     facts::{
         Attachment, Citus, Column, DAY_COLUMN, Descendant, Function, Index, OwnObjects, Owner,
         Parent, Publication, Relation, ReplicaIdentity, RoleFacts, SessionSetting, TableObject,
@@ -38,10 +40,10 @@ pub(crate) use self::{
     key::Key,
     marker::{FunctionMarker, MARKER, PartitionMarker},
     object_names::ObjectNames,
-    partition::{Allowance, DetachedBy, Expiry, Partition, PartitionRow, Stage},
+    partition::{DetachedBy, Partition, PartitionRow, Stage},
     policy::{InvalidSetting, OnExpiry, PartitionBy, Policy},
     range::{Bound, Range, first_uuid},
-    safeguards::{RemovalRules, Safeguards},
+    safeguards::Safeguards,
     settings::{Scope, Settings},
     stored_policy::{Loosening, StoredPolicy},
     wraparound::{Advice, DAYS_FROZEN_EARLY, Wraparound},

@@ -36,7 +36,7 @@ impl ObjectNames {
         self.prefix.with_suffix(&format!("filter_{number}"))
     }
 
-    /// The trigger function that finds duplicates in other days.
+    /// The trigger function that finds duplicates in other partitions.
     pub(crate) fn guard(&self) -> QualifiedName {
         self.prefix.with_suffix("guard")
     }
@@ -56,7 +56,8 @@ impl ObjectNames {
         self.prefix.with_suffix("note_change")
     }
 
-    /// The function that rejects an update or delete by `ctid` alone, which could hit other days.
+    /// The function that rejects an update or delete by `ctid` alone, which could hit other
+    /// partitions.
     pub(crate) fn check_ctid(&self) -> QualifiedName {
         self.prefix.with_suffix("check_ctid")
     }

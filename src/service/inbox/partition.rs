@@ -1,11 +1,9 @@
 //! The state of a partition, combined from the catalog and from what earlier runs recorded.
 
-use std::time::Duration;
-
 use chrono::{DateTime, Utc};
 use serde::{Deserialize, Serialize};
 
-use super::{Identifier, PartitionMarker, QualifiedName, Range};
+use super::{Expiry, Identifier, PartitionMarker, QualifiedName, Range};
 
 #[derive(Debug, Clone)]
 pub(crate) struct Partition {
@@ -41,55 +39,6 @@ pub(crate) enum DetachedBy {
     Run,
     /// Somebody detached the partition by hand and may want its rows, so inboxd never drops it.
     Person,
-}
-
-/// How long a partition has been expired, as seen by consecutive maintenance runs.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize, Serialize)]
-pub(crate) struct Expiry {
-    /// The partition may be removed once this time reaches the policy's `removal_delay`.
-    #[serde(with = "crate::service::duration")]
-    pub(crate) lasted: Duration,
-    pub(crate) last_seen: DateTime<Utc>,
-    /// Whether a hold or the configuration of a process has kept the partition, so that `lasted`
-    /// no longer counts.
-    #[serde(default, rename = "was_held")]
-    pub(crate) is_interrupted: bool,
-    #[serde(default)]
-    pub(crate) allowance: Allowance,
-}
-
-/// What gives an expired partition more time before it is overdue. See `plan/overdue.rs`.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Deserialize, Serialize)]
-#[serde(default)]
-pub(crate) struct Allowance {
-    /// The first release of its holds since the partition expired.
-    pub(crate) released_at: Option<DateTime<Utc>>,
-    /// The first end of a pause since the partition expired.
-    pub(crate) resumed_at: Option<DateTime<Utc>>,
-    /// The first change of the policy since the partition expired.
-    pub(crate) changed_at: Option<DateTime<Utc>>,
-    /// The longest time between two runs that may remove the partition.
-    #[serde(with = "crate::service::duration")]
-    pub(crate) run_interval: Duration,
-}
-
-impl Expiry {
-    pub(crate) fn new(lasted: Duration, last_seen: DateTime<Utc>) -> Self {
-        Self {
-            lasted,
-            last_seen,
-            is_interrupted: false,
-            allowance: Allowance::default(),
-        }
-    }
-
-    /// The record of a partition whose removal delay has to start again.
-    pub(crate) fn interrupted(at: DateTime<Utc>) -> Self {
-        Self {
-            is_interrupted: true,
-            ..Self::new(Duration::ZERO, at)
-        }
-    }
 }
 
 impl Partition {

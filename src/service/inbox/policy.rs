@@ -1,4 +1,4 @@
-//! The policy of an inbox: how long it keeps messages, and what becomes of an expired day.
+//! The policy of an inbox: how long it keeps messages, and what becomes of an expired partition.
 
 use std::time::Duration;
 
@@ -14,9 +14,9 @@ const DAY: Duration = Duration::from_secs(24 * 60 * 60);
 const MAX_NAME_BYTES: usize = 63;
 /// Ten years. A longer retention is taken for a mistake.
 const MAX_RETENTION_DAYS: u32 = 3660;
-/// One year, for the days that are created in advance.
+/// One year, for the partitions that are created in advance.
 const MAX_DAYS_AHEAD: u16 = 366;
-/// One year, for the time that an expired day stays.
+/// One year, for the time that an expired partition stays.
 const MAX_REMOVAL_DELAY_DAYS: u32 = 366;
 
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize, Serialize)]
@@ -93,7 +93,7 @@ impl Default for Policy {
 }
 
 impl Policy {
-    /// The number of partitions that an inbox has once runs remove old days as fast as they create
+    /// The number of partitions that an inbox has once runs remove old ones as fast as they create
     /// new ones. `None` if the retention is unknown, because the number then keeps growing.
     pub(crate) fn partition_count(&self) -> Option<u64> {
         let past = (self.retention? + self.removal_delay).as_secs() / DAY.as_secs();

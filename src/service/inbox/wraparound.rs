@@ -1,4 +1,4 @@
-//! Predicts whether PostgreSQL will vacuum the days of an inbox against wraparound.
+//! Predicts whether PostgreSQL will vacuum the partitions of an inbox against wraparound.
 //!
 //! The server vacuums each table whose age reaches `autovacuum_freeze_max_age` transactions, even
 //! if the table is dropped a moment later. No setting of a table can raise that limit.
@@ -14,7 +14,7 @@ const SETTING: &str = "autovacuum_freeze_max_age";
 /// A higher limit would leave the vacuum too little time before the server refuses writes.
 const HIGHEST_LIMIT: i64 = 1_000_000_000;
 const DAY_SECONDS: i64 = 86_400;
-/// The advice assumes that a day is frozen on the day before it begins.
+/// The advice assumes that a partition is frozen on the day before it begins.
 pub(crate) const DAYS_FROZEN_EARLY: u16 = 1;
 
 /// How fast the server uses transaction ids, and the age at which it vacuums a table.
@@ -41,15 +41,17 @@ pub(crate) struct Advice {
     pub(crate) text: String,
 }
 
-/// An inbox whose days pass the server's limit, and their age in transactions at their removal.
+/// An inbox whose partitions pass the server's limit, and their age in transactions at their
+/// removal.
 struct AgingInbox<'a> {
     name: &'a QualifiedName,
     age: i64,
 }
 
 impl Wraparound {
-    /// The age in transactions that a day has at its removal, if it is frozen `days_early` days
-    /// before it begins. `None` if that age is within the limit, or if the day is never removed.
+    /// The age in transactions that a partition has at its removal, if it is frozen `days_early`
+    /// days before it begins. `None` if that age is within the limit, or if the partition is never
+    /// removed.
     pub(crate) fn age_if_too_old(self, policy: &Policy, days_early: u16) -> Option<i64> {
         let kept = policy.retention? + policy.removal_delay;
         let days_until_its_end = i64::from(days_early) + 1;
@@ -153,7 +155,7 @@ mod tests {
     }
 
     #[test]
-    fn a_day_ages_from_its_freeze_until_its_removal() {
+    fn a_partition_ages_from_its_freeze_until_its_removal() {
         for (days_early, max_age, expected) in
             [(1, 999, Some(1_000)), (1, 1_000, None), (7, 0, Some(1_600))]
         {

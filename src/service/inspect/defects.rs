@@ -64,17 +64,17 @@ pub(super) fn find(table: &Parent, key: &Key, stored: &StoredPolicy) -> Vec<Defe
         missing_key(table, key),
         missing_change_trigger(table),
         missing_ctid_check(table),
-        unprotected_days(table),
+        unprotected_partitions(table),
         wrong_replica_identity(table),
         unreadable_policy(table),
         other_unique_indexes(table, key, stored),
         before_triggers(table),
         after_triggers(table),
-        unmarked_days(table),
+        unmarked_partitions(table),
         exhausted_sequences(table),
         rewrite_rules(table),
-        day_constraints(table),
-        unlogged_days(table),
+        partition_constraints(table),
+        unlogged_partitions(table),
         forced_row_security(table),
         default_partition(table),
     ];
@@ -133,15 +133,15 @@ fn other_owner(table: &Parent) -> Option<Defect> {
 
 /// Finds the attached partitions that lack a unique index on the key.
 fn missing_key(table: &Parent, key: &Key) -> Option<Defect> {
-    let days = days_where(table, |day| {
+    let partitions = partitions_where(table, |partition| {
         // An adopted table that is itself partitioned takes no new rows, and needs no unique index.
-        let is_exempt = day.is_partitioned && day.is_adopted();
-        !is_exempt && !key.is_unique_in(day)
+        let is_exempt = partition.is_partitioned && partition.is_adopted();
+        !is_exempt && !key.is_unique_in(partition)
     })?;
 
     // A UUIDv7 inbox has its unique index on the parent, so the parent is reported.
     let tables = if table.is_guarded() {
-        days
+        partitions
     } else {
         vec![table.name.clone()]
     };
@@ -151,23 +151,23 @@ fn missing_key(table: &Parent, key: &Key) -> Option<Defect> {
     })
 }
 
-/// Finds the days that lack the change trigger. The list is empty if only the trigger's function is
-/// damaged.
+/// Finds the partitions that lack the change trigger. The list is empty if only the trigger's
+/// function is damaged.
 fn missing_change_trigger(table: &Parent) -> Option<Defect> {
     if !table.takes_triggers() {
         return None;
     }
 
-    let days: Vec<_> = table
+    let partitions: Vec<_> = table
         .partitions
         .iter()
-        .filter(|day| day.is_marked() && !table.has_change_trigger(day))
-        .map(|day| day.name.clone())
+        .filter(|partition| partition.is_marked() && !table.has_change_trigger(partition))
+        .map(|partition| partition.name.clone())
         .collect();
-    if days.is_empty() && FixedFunction::NoteChange.is_intact(table) {
+    if partitions.is_empty() && FixedFunction::NoteChange.is_intact(table) {
         return None;
     }
-    Some(Defect::MissingChangeTrigger(days))
+    Some(Defect::MissingChangeTrigger(partitions))
 }
 
 fn missing_ctid_check(table: &Parent) -> Option<Defect> {
@@ -177,12 +177,12 @@ fn missing_ctid_check(table: &Parent) -> Option<Defect> {
 
 /// Finds the partitions and filters that need row-level security and lack it. A direct read of one
 /// would bypass the inbox's policies.
-fn unprotected_days(table: &Parent) -> Option<Defect> {
-    let days = adjustments(table)
+fn unprotected_partitions(table: &Parent) -> Option<Defect> {
+    let partitions = adjustments(table)
         .into_iter()
         .filter(|adjustment| adjustment.row_security == Some(true))
         .map(|adjustment| adjustment.table);
-    non_empty(days).map(Defect::UnprotectedDays)
+    non_empty(partitions).map(Defect::UnprotectedPartitions)
 }
 
 /// Finds the tables with a wrong replica identity. It matters only if the inbox is published.
@@ -204,19 +204,19 @@ fn unreadable_policy(table: &Parent) -> Option<Defect> {
 }
 
 /// Finds unique indexes that were added after the table became an inbox, and any deferrable or
-/// exclusion constraint. They matter only in days that still take rows.
+/// exclusion constraint. They matter only in partitions that still take rows.
 fn other_unique_indexes(table: &Parent, key: &Key, stored: &StoredPolicy) -> Option<Defect> {
     let guard = table.guard_state();
 
-    // An index of the parent has a copy in each day, and is reported once.
+    // An index of the parent has a copy in each partition, and is reported once.
     let mut origins = BTreeSet::new();
-    for day in table.attached() {
-        if is_closed(day, guard.as_ref()) {
+    for partition in table.attached() {
+        if is_closed(partition, guard.as_ref()) {
             continue;
         }
         // The oldest indexes come first, and `other_keys` of them were there from the start.
-        let added = key.other_indexes(day).skip(stored.other_keys);
-        let unsupported = day
+        let added = key.other_indexes(partition).skip(stored.other_keys);
+        let unsupported = partition
             .unique_indexes
             .iter()
             .filter(|index| index.is_deferrable_or_exclusion);
@@ -244,10 +244,11 @@ fn after_triggers(table: &Parent) -> Option<Defect> {
     triggers.map(Defect::AfterTriggers)
 }
 
-/// Finds the days that have lost inboxd's comment. Their trigger shows that they once had it.
-fn unmarked_days(table: &Parent) -> Option<Defect> {
-    let has_lost_marker = |day: &Relation| day.marker().is_none() && table.has_change_trigger(day);
-    days_where(table, has_lost_marker).map(Defect::UnmarkedDays)
+/// Finds the partitions that have lost inboxd's comment. Their trigger shows that they once had it.
+fn unmarked_partitions(table: &Parent) -> Option<Defect> {
+    let has_lost_marker =
+        |partition: &Relation| partition.marker().is_none() && table.has_change_trigger(partition);
+    partitions_where(table, has_lost_marker).map(Defect::UnmarkedPartitions)
 }
 
 fn exhausted_sequences(table: &Parent) -> Option<Defect> {
@@ -257,9 +258,9 @@ fn exhausted_sequences(table: &Parent) -> Option<Defect> {
 /// Finds the rules (`create rule`) on the inbox and on its attached partitions.
 fn rewrite_rules(table: &Parent) -> Option<Defect> {
     let mut rules = Vec::new();
-    for day in table.attached() {
-        for rule in &day.rules {
-            rules.push(TableObject::new(&day.name, rule));
+    for partition in table.attached() {
+        for rule in &partition.rules {
+            rules.push(TableObject::new(&partition.name, rule));
         }
     }
     for rule in &table.rules {
@@ -270,16 +271,16 @@ fn rewrite_rules(table: &Parent) -> Option<Defect> {
 
 /// Finds the constraints that only a partition has, and that can make an insert fail. The adopted
 /// table is the user's own, and is not checked.
-fn day_constraints(table: &Parent) -> Option<Defect> {
+fn partition_constraints(table: &Parent) -> Option<Defect> {
     let guard = table.guard_state();
 
     let mut constraints = Vec::new();
-    for day in table.attached().filter(|day| !day.is_adopted()) {
-        for constraint in &day.constraints {
-            let can_fail_inserts = if constraint.table == day.name {
-                !is_closed(day, guard.as_ref())
+    for partition in table.attached().filter(|partition| !partition.is_adopted()) {
+        for constraint in &partition.constraints {
+            let can_fail_inserts = if constraint.table == partition.name {
+                !is_closed(partition, guard.as_ref())
             } else {
-                // Foreign keys to closed days matter too: the guard moves rows out of them.
+                // Foreign keys to closed partitions matter too: the guard moves rows out of them.
                 table.is_guarded()
             };
             if can_fail_inserts {
@@ -287,13 +288,16 @@ fn day_constraints(table: &Parent) -> Option<Defect> {
             }
         }
     }
-    non_empty(constraints).map(Defect::DayConstraints)
+    non_empty(constraints).map(Defect::PartitionConstraints)
 }
 
 /// Finds the unlogged partitions, which a crash would empty. The adopted table is the user's own,
 /// and is not checked.
-fn unlogged_days(table: &Parent) -> Option<Defect> {
-    days_where(table, |day| day.is_unlogged && !day.is_adopted()).map(Defect::UnloggedDays)
+fn unlogged_partitions(table: &Parent) -> Option<Defect> {
+    partitions_where(table, |partition| {
+        partition.is_unlogged && !partition.is_adopted()
+    })
+    .map(Defect::UnloggedPartitions)
 }
 
 /// Finds row-level security that hides rows from the guard. The guard runs as the owner, so that
@@ -329,11 +333,11 @@ fn access_defects(table: &Parent, stored: &StoredPolicy) -> Vec<Defect> {
 /// The enabled triggers that match, and that are not inboxd's. `None` if there are none.
 fn users_triggers(table: &Parent, matches: impl Fn(&Trigger) -> bool) -> Option<Vec<TableObject>> {
     let mut candidates = Vec::new();
-    for day in &table.partitions {
+    for partition in &table.partitions {
         // A statement trigger on a partition does not fire for statements on the parent.
-        for trigger in &day.triggers {
+        for trigger in &partition.triggers {
             if trigger.is_for_each_row() {
-                candidates.push((&day.name, trigger));
+                candidates.push((&partition.name, trigger));
             }
         }
     }
@@ -362,17 +366,20 @@ fn can_change_rows(trigger: &Trigger) -> bool {
 }
 
 /// The attached partitions that match. `None` if there are none.
-fn days_where(table: &Parent, matches: impl Fn(&Relation) -> bool) -> Option<Vec<QualifiedName>> {
-    let days = table
+fn partitions_where(
+    table: &Parent,
+    matches: impl Fn(&Relation) -> bool,
+) -> Option<Vec<QualifiedName>> {
+    let partitions = table
         .attached()
-        .filter(|day| matches(day))
-        .map(|day| day.name.clone());
-    non_empty(days)
+        .filter(|partition| matches(partition))
+        .map(|partition| partition.name.clone());
+    non_empty(partitions)
 }
 
 /// Whether the guard refuses new rows for this partition.
-fn is_closed(day: &Relation, guard: Option<&GuardState>) -> bool {
-    match (day.range(), guard) {
+fn is_closed(partition: &Relation, guard: Option<&GuardState>) -> bool {
+    match (partition.range(), guard) {
         (Some(range), Some(guard)) => range.ends_by(guard.closed_before.start()),
         (None, _) | (_, None) => false,
     }
@@ -391,12 +398,12 @@ mod tests {
         inbox::{Citus, GuardDefect, Index, MissingAccess, ReplicaIdentity},
     };
 
-    fn days(numbers: &[u32]) -> Vec<QualifiedName> {
-        numbers.iter().copied().map(day_name).collect()
+    fn partitions(numbers: &[u32]) -> Vec<QualifiedName> {
+        numbers.iter().copied().map(partition_name).collect()
     }
 
-    fn on_day(number: u32, object: &str) -> Vec<TableObject> {
-        vec![TableObject::new(&day_name(number), &id(object))]
+    fn on_partition(number: u32, object: &str) -> Vec<TableObject> {
+        vec![TableObject::new(&partition_name(number), &id(object))]
     }
 
     fn on_parent(object: &str) -> Vec<TableObject> {
@@ -412,12 +419,12 @@ mod tests {
     }
 
     fn add_unique(facts: &mut Facts, number: u32, columns: &[&str]) {
-        let index = unique(&day_name(number), columns);
-        facts.day(number).unique_indexes.push(index);
+        let index = unique(&partition_name(number), columns);
+        facts.partition(number).unique_indexes.push(index);
     }
 
     fn key_index(facts: &mut Facts, number: u32) -> &mut Index {
-        &mut facts.day(number).unique_indexes[0]
+        &mut facts.partition(number).unique_indexes[0]
     }
 
     #[test]
@@ -458,35 +465,46 @@ mod tests {
     }
 
     #[test]
-    fn each_day_needs_a_plain_unique_index_on_exactly_the_key() {
+    fn each_partition_needs_a_plain_unique_index_on_exactly_the_key() {
         cases! {
             given facts = Facts::guarded();
             check facts.defects();
 
-            facts.day(23).unique_indexes.clear() => [no_key_in(days(&[23]))];
-            key_index(&mut facts, 23).is_valid = false => [no_key_in(days(&[23]))];
-            key_index(&mut facts, 23).is_partial = true => [no_key_in(days(&[23]))];
-            key_index(&mut facts, 23).has_expressions = true => [no_key_in(days(&[23]))];
-            key_index(&mut facts, 23).columns.push(id("consumer")) => [no_key_in(days(&[23]))];
-            key_index(&mut facts, 19).columns = vec![id("consumer")] => [no_key_in(days(&[19]))];
+            facts.partition(23).unique_indexes.clear() => [no_key_in(partitions(&[23]))];
+            key_index(&mut facts, 23).is_valid = false => [no_key_in(partitions(&[23]))];
+            key_index(&mut facts, 23).is_partial = true => [no_key_in(partitions(&[23]))];
+            key_index(&mut facts, 23).has_expressions = true => [no_key_in(partitions(&[23]))];
+            key_index(&mut facts, 23).columns.push(id("consumer"))
+                => [no_key_in(partitions(&[23]))];
+            key_index(&mut facts, 19).columns = vec![id("consumer")]
+                => [no_key_in(partitions(&[19]))];
             key_index(&mut facts, 23).is_deferrable_or_exclusion = true
-                => [no_key_in(days(&[23])), OtherUniqueIndexes(on_day(23, "message_id"))];
-            facts.adopt().unique_indexes.clear() => [no_key_in(days(&[18]))];
-            { facts.day(18).is_partitioned = true; facts.day(18).unique_indexes.clear() }
-                => [no_key_in(days(&[18]))];
-            { facts.adopt().is_partitioned = true; facts.day(18).unique_indexes.clear() } => [];
-            { facts.day(18).is_detach_pending = true; facts.day(18).unique_indexes.clear() } => [];
+                => [
+                    no_key_in(partitions(&[23])),
+                    OtherUniqueIndexes(on_partition(23, "message_id")),
+                ];
+            facts.adopt().unique_indexes.clear() => [no_key_in(partitions(&[18]))];
+            {
+                facts.partition(18).is_partitioned = true;
+                facts.partition(18).unique_indexes.clear();
+            } => [no_key_in(partitions(&[18]))];
+            { facts.adopt().is_partitioned = true; facts.partition(18).unique_indexes.clear() }
+                => [];
+            {
+                facts.partition(18).is_detach_pending = true;
+                facts.partition(18).unique_indexes.clear();
+            } => [];
         }
     }
 
     #[test]
-    fn a_further_unique_index_matters_only_if_it_is_new_and_its_day_is_open() {
+    fn a_further_unique_index_matters_only_if_it_is_new_and_its_partition_is_open() {
         cases! {
             given facts = Facts::guarded();
             check facts.defects();
 
             add_unique(&mut facts, 22, &["consumer"])
-                => [OtherUniqueIndexes(on_day(22, "consumer"))];
+                => [OtherUniqueIndexes(on_partition(22, "consumer"))];
             add_unique(&mut facts, 21, &["consumer"]) => [];
             add_unique(&mut facts, 22, &["consumer", "message_id"]) => [];
             {
@@ -516,37 +534,40 @@ mod tests {
             facts.table.triggers.push(trigger("after update statement")) => after();
             facts.table.triggers.push(trigger("before insert statement")) => [];
             facts.table.triggers.push(trigger("after delete statement")) => [];
-            facts.day(22).triggers.push(trigger("before insert row"))
-                => [BeforeTriggers(on_day(22, "audit"))];
-            facts.day(22).triggers.push(trigger("after update statement")) => [];
+            facts.partition(22).triggers.push(trigger("before insert row"))
+                => [BeforeTriggers(on_partition(22, "audit"))];
+            facts.partition(22).triggers.push(trigger("after update statement")) => [];
         }
     }
 
     #[test]
-    fn a_day_that_differs_from_a_new_one_is_reported() {
+    fn a_partition_that_differs_from_a_new_one_is_reported() {
         cases! {
             given facts = Facts::guarded();
             check facts.defects();
 
-            facts.day(20).triggers.clear() => [MissingChangeTrigger(days(&[20]))];
-            facts.day(20).comment = Some("mine".into()) => [UnmarkedDays(days(&[20]))];
-            { facts.day(20).comment = None; facts.day(20).triggers.clear() } => [];
-            facts.day(20).is_unlogged = true => [UnloggedDays(days(&[20]))];
+            facts.partition(20).triggers.clear() => [MissingChangeTrigger(partitions(&[20]))];
+            facts.partition(20).comment = Some("mine".into())
+                => [UnmarkedPartitions(partitions(&[20]))];
+            { facts.partition(20).comment = None; facts.partition(20).triggers.clear() } => [];
+            facts.partition(20).is_unlogged = true => [UnloggedPartitions(partitions(&[20]))];
             facts.adopt().is_unlogged = true => [];
-            facts.day(20).rules.push(id("skip")) => [Rules(on_day(20, "skip"))];
-            facts.day(22).constraints = on_day(22, "check")
-                => [DayConstraints(on_day(22, "check"))];
-            facts.day(21).constraints = on_day(21, "check") => [];
-            // A foreign key that refers to a day belongs to another table.
-            facts.day(21).constraints = on_parent("fkey") => [DayConstraints(on_parent("fkey"))];
+            facts.partition(20).rules.push(id("skip")) => [Rules(on_partition(20, "skip"))];
+            facts.partition(22).constraints = on_partition(22, "check")
+                => [PartitionConstraints(on_partition(22, "check"))];
+            facts.partition(21).constraints = on_partition(21, "check") => [];
+            // A foreign key that refers to a partition belongs to another table.
+            facts.partition(21).constraints = on_parent("fkey")
+                => [PartitionConstraints(on_parent("fkey"))];
             facts.adopt().constraints = on_parent("fkey") => [];
-            facts.day(24).bound = Some("DEFAULT".into()) => [DefaultPartition(day_name(24))];
+            facts.partition(24).bound = Some("DEFAULT".into())
+                => [DefaultPartition(partition_name(24))];
         }
     }
 
     #[test]
     fn a_change_of_the_parent_or_its_database_is_reported() {
-        let all_days = days(&[18, 19, 20, 21, 22, 23, 24]);
+        let all_partitions = partitions(&[18, 19, 20, 21, 22, 23, 24]);
         cases! {
             given facts = Facts::guarded();
             check facts.defects();
@@ -562,17 +583,17 @@ mod tests {
                 => [MissingChangeTrigger(Vec::new())];
             facts.trigger("inboxd_guard").name = id("mine") => [Guard(GuardDefect::Triggers)];
 
-            facts.table.has_row_security = true => [UnprotectedDays(all_days.clone())];
+            facts.table.has_row_security = true => [UnprotectedPartitions(all_partitions.clone())];
             facts.descendant(20).has_row_security = true => [];
             facts.table.forces_row_security = true => [];
             { facts.table.has_row_security = true; facts.table.forces_row_security = true }
-                => [UnprotectedDays(all_days.clone()), ForcedRowSecurity];
+                => [UnprotectedPartitions(all_partitions.clone()), ForcedRowSecurity];
 
             facts.descendant(20).replica_identity = ReplicaIdentity::Nothing => [];
             {
                 facts.descendant(20).replica_identity = ReplicaIdentity::Nothing;
                 facts.publish().is_via_root = false;
-            } => [WrongIdentity(days(&[20]))];
+            } => [WrongIdentity(partitions(&[20]))];
         }
     }
 
@@ -588,7 +609,8 @@ mod tests {
             check facts.defects();
 
             unchanged() => [NoAccess(vec![(id("consumers"), MissingAccess::InsertAndSelect)])];
-            facts.day(20).owner = id("admin") => [owned_by_another(days(&[20]), Vec::new())];
+            facts.partition(20).owner = id("admin")
+                => [owned_by_another(partitions(&[20]), Vec::new())];
             facts.function("guard").owner = id("admin")
                 => [owned_by_another(Vec::new(), vec![ours("guard")])];
             {
@@ -603,7 +625,7 @@ mod tests {
     }
 
     #[test]
-    fn a_uuid_inbox_moves_no_rows_and_closes_no_days() {
+    fn a_uuid_inbox_moves_no_rows_and_closes_no_partitions() {
         cases! {
             given facts = Facts::by_message_id();
             check facts.defects();
@@ -612,10 +634,10 @@ mod tests {
                 => [BeforeTriggers(on_parent("audit"))];
             facts.table.triggers.push(trigger("before update row")) => [];
             facts.table.triggers.push(trigger("after insert row")) => [];
-            facts.day(19).constraints = on_parent("fkey") => [];
-            facts.day(19).constraints = on_day(19, "check")
-                => [DayConstraints(on_day(19, "check"))];
-            facts.day(19).unique_indexes.clear() => [no_key_in(vec![name("inbox")])];
+            facts.partition(19).constraints = on_parent("fkey") => [];
+            facts.partition(19).constraints = on_partition(19, "check")
+                => [PartitionConstraints(on_partition(19, "check"))];
+            facts.partition(19).unique_indexes.clear() => [no_key_in(vec![name("inbox")])];
             {
                 facts.table.descendants.clear();
                 facts.table.has_row_security = true;
@@ -623,7 +645,7 @@ mod tests {
             } => [];
 
             facts.table.objects = None => [
-                MissingChangeTrigger(days(&[18, 19, 20, 21, 22, 23, 24])),
+                MissingChangeTrigger(partitions(&[18, 19, 20, 21, 22, 23, 24])),
                 MissingCtidCheck,
             ];
             { facts.table.objects = None; facts.table.citus = Citus::Installed } => [];

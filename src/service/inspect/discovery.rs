@@ -216,7 +216,8 @@ fn without_new_access(mut copy: StoredPolicy, table: &Parent) -> StoredPolicy {
     copy
 }
 
-/// Combines the facts about a table with its policy, and with the days that earlier runs have seen.
+/// Combines the facts about a table with its policy, and with the partitions that earlier runs have
+/// seen.
 fn assemble_inbox(
     table: Parent,
     mut stored: StoredPolicy,
@@ -239,14 +240,14 @@ fn assemble_inbox(
     stored.key = key.names();
     stored.logins = consumer_access::choose_logins(&table, &stored);
 
-    let abandoned_days = detached
+    let abandoned_partitions = detached
         .iter()
-        .filter(|day| day.marker().is_none())
-        .map(|day| day.name.clone())
+        .filter(|partition| partition.marker().is_none())
+        .map(|partition| partition.name.clone())
         .collect();
     let mut inbox = Inbox {
         partitions: partitions::list(&table, detached, rows),
-        abandoned_days,
+        abandoned_partitions,
         configured,
         lock_timeout: None,
         doubled: Doubled::default(),
@@ -283,9 +284,9 @@ fn unrecorded_loss(inbox: &Inbox, now: DateTime<Utc>) -> Option<Partition> {
 fn forget_harmless_losses(inbox: &mut Inbox, now: DateTime<Utc>) {
     // The list is taken out for a moment, because `is_lost` borrows the whole inbox.
     let mut partitions = std::mem::take(&mut inbox.partitions);
-    partitions.retain(|day| {
-        let is_missing = day.stage == Stage::Gone || day.is_detached_and_unmarked();
-        !is_missing || inbox.is_lost(day, now)
+    partitions.retain(|partition| {
+        let is_missing = partition.stage == Stage::Gone || partition.is_detached_and_unmarked();
+        !is_missing || inbox.is_lost(partition, now)
     });
     inbox.partitions = partitions;
 }
@@ -307,8 +308,8 @@ mod tests {
 
     fn unmark(facts: &mut Facts) {
         facts.table.policy_comment = None;
-        for day in &mut facts.table.partitions {
-            day.comment = None;
+        for partition in &mut facts.table.partitions {
+            partition.comment = None;
         }
     }
 
@@ -334,7 +335,7 @@ mod tests {
             { unmark(&mut facts); facts.copy = None } => "";
             facts.table.range_column = None => "inbox OtherPartitionKey(InboxDay)";
             facts.table.name = name("renamed") => "renamed";
-            // A table that is like the inbox has its comment, but none of its days.
+            // A table that is like the inbox has its comment, but none of its partitions.
             { facts.table.name = name("alike"); facts.table.partitions.clear() } => "inbox NoTable";
         }
     }
@@ -390,7 +391,7 @@ mod tests {
     }
 
     #[test]
-    fn a_lost_policy_comes_from_its_copy_but_one_that_cannot_be_read_keeps_every_day() {
+    fn a_lost_policy_comes_from_its_copy_but_one_that_cannot_be_read_keeps_every_partition() {
         let with_other_copy = Facts::guarded().with(|facts| {
             facts.copy.as_mut().unwrap().policy.retention = Some(DAY);
         });
@@ -432,16 +433,16 @@ mod tests {
     }
 
     #[test]
-    fn a_day_that_somebody_has_taken_is_forgotten_unless_its_messages_count() {
+    fn a_partition_that_somebody_has_taken_is_forgotten_unless_its_messages_count() {
         cases! {
             given facts = Facts::guarded();
-            check brief(facts.inbox().partitions.iter().map(|day| &day.name));
+            check brief(facts.inbox().partitions.iter().map(|partition| &partition.name));
 
-            facts.drop_day(19) => "18, 19, 20, 21, 22, 23, 24";
-            facts.drop_day(18) => "19, 20, 21, 22, 23, 24";
-            facts.drop_day(23) => "18, 19, 20, 21, 22, 24";
+            facts.drop_partition(19) => "18, 19, 20, 21, 22, 23, 24";
+            facts.drop_partition(18) => "19, 20, 21, 22, 23, 24";
+            facts.drop_partition(23) => "18, 19, 20, 21, 22, 24";
             facts.detach(18) => "18, 19, 20, 21, 22, 23, 24";
-            { facts.detach(18); facts.day(18).comment = None } => "19, 20, 21, 22, 23, 24";
+            { facts.detach(18); facts.partition(18).comment = None } => "19, 20, 21, 22, 23, 24";
         }
     }
 }

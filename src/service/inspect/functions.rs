@@ -208,7 +208,7 @@ mod tests {
 
         assert_eq!(facts.defects(), [Defect::Guard(GuardDefect::Renamed)]);
         assert_eq!(facts.plan(), "repair the guard trigger");
-        assert_eq!(facts.inbox().exposure(facts.conditions.now), None);
+        assert_eq!(facts.inbox().gap(facts.conditions.now), None);
     }
 
     #[test]

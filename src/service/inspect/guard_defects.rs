@@ -92,9 +92,12 @@ fn has_intact_triggers(table: &Parent, names: &ObjectNames, key: &Key) -> bool {
     let has_changed_clone = table
         .partitions
         .iter()
-        .flat_map(|day| &day.triggers)
+        .flat_map(|partition| &partition.triggers)
         .any(is_changed_clone);
-    let has_unguarded_table = table.attachments.iter().any(|day| day.is_guard_disabled);
+    let has_unguarded_table = table
+        .attachments
+        .iter()
+        .any(|partition| partition.is_guard_disabled);
 
     is_parent_intact && !has_changed_clone && !has_unguarded_table
 }
@@ -197,12 +200,13 @@ mod tests {
         facts.inbox().guard_defects().cloned().collect()
     }
 
-    /// Lists a clone of the parent's trigger on a day, as the catalog does once it is disabled.
-    fn disable_on_day(facts: &mut Facts, trigger: &str, under_name: &str) {
+    /// Lists a clone of the parent's trigger on a partition, as the catalog does once it is
+    /// disabled.
+    fn disable_on_partition(facts: &mut Facts, trigger: &str, under_name: &str) {
         let mut clone = facts.trigger(trigger).clone();
         clone.name = id(under_name);
         clone.is_enabled = false;
-        facts.day(22).triggers.push(clone);
+        facts.partition(22).triggers.push(clone);
     }
 
     #[test]
@@ -231,10 +235,10 @@ mod tests {
             facts.trigger("inboxd_day").is_enabled = false => [Triggers];
             facts.trigger("inboxd_update").name = id("mine") => [Triggers];
             facts.table.key_trigger_columns.push(id("consumer")) => [Triggers];
-            disable_on_day(&mut facts, "inboxd_key", "inboxd_key") => [Triggers];
-            disable_on_day(&mut facts, "inboxd_guard", "renamed") => [Triggers];
+            disable_on_partition(&mut facts, "inboxd_key", "inboxd_key") => [Triggers];
+            disable_on_partition(&mut facts, "inboxd_guard", "renamed") => [Triggers];
             facts.table.attachments[0].is_guard_disabled = true => [Triggers];
-            facts.day(22).triggers.push(trigger("after insert row, disabled")) => [];
+            facts.partition(22).triggers.push(trigger("after insert row, disabled")) => [];
 
             facts.column("inbox_day").default = None => [Default];
             facts.column("inbox_day").default = Some("now()".into()) => [Default];
@@ -289,7 +293,7 @@ mod tests {
     }
 
     #[test]
-    fn a_day_may_have_unknown_rows_after_it_was_out_of_the_guards_reach() {
+    fn a_partition_may_have_unknown_rows_after_it_was_out_of_the_guards_reach() {
         cases! {
             given facts = Facts::guarded();
             check defects(&facts);

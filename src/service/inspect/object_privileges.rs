@@ -46,15 +46,15 @@ mod tests {
         let all = "18, 19, 20, 21, 22, 23, 24, days.inbox_latest, days.inbox_filter_1";
         cases! {
             given facts = Facts::guarded();
-            check brief(relations_with_wrong_privileges(&facts.table).iter().map(|day| &day.name));
+            check brief(relations_with_wrong_privileges(&facts.table).iter().map(|it| &it.name));
 
             unchanged() => "";
-            facts.day(20).grants.clear() => "20";
-            facts.day(20).grants.push(grant("analyst", "SELECT")) => "20";
-            facts.day(20).grants.push(grant("consumers", "INSERT")) => "20";
-            facts.day(20).owner_lacks_rights = true => "20";
-            { facts.day(20).grants.clear(); facts.day(20).owner = id("admin") } => "";
-            { facts.day(20).grants.clear(); facts.day(20).comment = None } => "";
+            facts.partition(20).grants.clear() => "20";
+            facts.partition(20).grants.push(grant("analyst", "SELECT")) => "20";
+            facts.partition(20).grants.push(grant("consumers", "INSERT")) => "20";
+            facts.partition(20).owner_lacks_rights = true => "20";
+            { facts.partition(20).grants.clear(); facts.partition(20).owner = id("admin") } => "";
+            { facts.partition(20).grants.clear(); facts.partition(20).comment = None } => "";
             facts.table.grants.push(grant("analyst", "SELECT")) => all;
             facts.table.grants.push(grant("cleaner", "DELETE")) => "";
             facts.table.has_row_security = true => all;

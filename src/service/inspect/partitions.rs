@@ -123,25 +123,29 @@ mod tests {
     }
 
     fn stages(facts: &Facts) -> Vec<Stage> {
-        listed(facts).iter().map(|day| day.stage).collect()
+        listed(facts)
+            .iter()
+            .map(|partition| partition.stage)
+            .collect()
     }
 
     #[test]
-    fn a_day_is_recognized_after_a_rename_or_a_restore_but_not_after_a_replacement() {
+    fn a_partition_is_recognized_after_a_rename_or_a_restore_but_not_after_a_replacement() {
         cases! {
             given facts = Facts::guarded();
             check stages(&facts);
 
             unchanged() => [Attached];
             facts.rows.clear() => [Attached];
-            facts.day(20).comment = None => [Attached];
-            facts.day(20).name = name("renamed") => [Attached];
-            facts.day(20).oid = 999 => [Attached];
-            { facts.restore(); facts.day(20).name = name("renamed") } => [Attached];
-            { facts.restore(); facts.day(20).comment = None } => [Attached];
-            { facts.day(20).oid = 999; facts.day(20).comment = None } => [Attached, Gone];
-            facts.drop_day(20) => [Gone];
-            { facts.drop_day(20); facts.restore(); facts.day(19).oid = 120 } => [Gone];
+            facts.partition(20).comment = None => [Attached];
+            facts.partition(20).name = name("renamed") => [Attached];
+            facts.partition(20).oid = 999 => [Attached];
+            { facts.restore(); facts.partition(20).name = name("renamed") } => [Attached];
+            { facts.restore(); facts.partition(20).comment = None } => [Attached];
+            { facts.partition(20).oid = 999; facts.partition(20).comment = None }
+                => [Attached, Gone];
+            facts.drop_partition(20) => [Gone];
+            { facts.drop_partition(20); facts.restore(); facts.partition(19).oid = 120 } => [Gone];
         }
     }
 
@@ -151,17 +155,18 @@ mod tests {
             given facts = Facts::guarded();
             check stages(&facts);
 
-            facts.day(20).is_detach_pending = true => [Detaching(Person)];
-            { facts.day(20).is_detach_pending = true; facts.rows.clear() } => [Detaching(Person)];
+            facts.partition(20).is_detach_pending = true => [Detaching(Person)];
+            { facts.partition(20).is_detach_pending = true; facts.rows.clear() }
+                => [Detaching(Person)];
             facts.detach(20) => [Detached(Person)];
-            { facts.detach(20); facts.day(20).name = name("renamed") } => [Detached(Person)];
+            { facts.detach(20); facts.partition(20).name = name("renamed") } => [Detached(Person)];
             { facts.detach(20); facts.restore() } => [Detached(Person)];
-            { facts.detach(20); facts.day(20).owner = id("intruder") } => [Gone];
+            { facts.detach(20); facts.partition(20).owner = id("intruder") } => [Gone];
             {
                 facts.detach(20);
                 facts.restore();
-                facts.day(20).oid = 120;
-                facts.day(20).name = name("another");
+                facts.partition(20).oid = 120;
+                facts.partition(20).name = name("another");
             } => [Gone];
         }
         cases! {
@@ -169,16 +174,16 @@ mod tests {
             check stages(&facts);
 
             unchanged() => [Attached];
-            facts.day(20).is_detach_pending = true => [Detaching(Run)];
+            facts.partition(20).is_detach_pending = true => [Detaching(Run)];
             facts.detach(20) => [Detached(Run)];
-            { facts.detach(20); facts.day(20).name = name("renamed") } => [];
-            facts.drop_day(20) => [];
+            { facts.detach(20); facts.partition(20).name = name("renamed") } => [];
+            facts.drop_partition(20) => [];
         }
     }
 
     #[test]
-    fn a_dropped_day_has_no_marker() {
-        let facts = Facts::guarded().with(|facts| facts.drop_day(20));
+    fn a_dropped_partition_has_no_marker() {
+        let facts = Facts::guarded().with(|facts| facts.drop_partition(20));
         assert_eq!(listed(&facts)[0].marker, None);
     }
 
@@ -189,12 +194,12 @@ mod tests {
         facts.row(20).expiry = expiry;
         facts.hold(20);
         facts.detach(20);
-        facts.day(20).columns = vec![(id("message_id"), "uuid".into())];
+        facts.partition(20).columns = vec![(id("message_id"), "uuid".into())];
 
         let partition = listed(&facts).remove(0);
         assert_eq!(partition.expiry, expiry);
         assert_eq!(partition.oid, 120);
-        assert_eq!(partition.comment, facts.day(20).comment);
+        assert_eq!(partition.comment, facts.partition(20).comment);
         assert_eq!(partition.columns, [id("message_id")]);
         assert!(partition.is_held());
     }

@@ -50,7 +50,7 @@ fn identity_to_set(table: &Parent, descendant: &Descendant) -> Option<ReplicaIde
     if !descendant.has_messages {
         return None;
     }
-    let needed = table.needed_identity_of_day(descendant.has_identity_index);
+    let needed = table.needed_identity_of_partition(descendant.has_identity_index);
     match (needed, descendant.replica_identity) {
         // An index that somebody has chosen identifies a row as well as the primary key does.
         (ReplicaIdentity::Default, ReplicaIdentity::Index) => None,
@@ -64,8 +64,8 @@ mod tests {
     use super::{ReplicaIdentity::*, *};
     use crate::service::fixtures::*;
 
-    /// An inbox whose only descendant is day 22.
-    fn with_one_day(mut facts: Facts) -> Facts {
+    /// An inbox whose only descendant is partition 22.
+    fn with_one_partition(mut facts: Facts) -> Facts {
         facts.table.descendants = vec![facts.descendant(22).clone()];
         facts
     }
@@ -78,9 +78,9 @@ mod tests {
     }
 
     #[test]
-    fn a_day_has_row_security_if_the_inbox_has_it_or_the_day_has_policies() {
+    fn a_partition_has_row_security_if_the_inbox_has_it_or_the_partition_has_policies() {
         cases! {
-            given facts = with_one_day(Facts::guarded());
+            given facts = with_one_partition(Facts::guarded());
             check adjustments(&facts.table).pop().and_then(|adjustment| adjustment.row_security);
 
             unchanged() => None;
@@ -93,14 +93,14 @@ mod tests {
     }
 
     #[test]
-    fn a_day_gets_a_replica_identity_that_matches_the_inbox() {
+    fn a_partition_gets_a_replica_identity_that_matches_the_inbox() {
         let generate_on = |facts: &mut Facts, server_version| {
             facts.table.replica_identity = Full;
             facts.column("consumer").is_generated = true;
             facts.table.server_version = server_version;
         };
         cases! {
-            given facts = with_one_day(Facts::guarded());
+            given facts = with_one_partition(Facts::guarded());
             check identities(&facts);
 
             facts.table.replica_identity = Full => "22 Full";
@@ -121,7 +121,7 @@ mod tests {
     #[test]
     fn an_inbox_that_is_published_as_one_table_needs_an_identity_of_its_own() {
         cases! {
-            given facts = with_one_day(Facts::guarded());
+            given facts = with_one_partition(Facts::guarded());
             check identities(&facts);
 
             facts.publish() => "public.inbox Full, 22 Full";
@@ -132,7 +132,7 @@ mod tests {
             { facts.publish(); facts.table.replica_identity = Index } => "22 Full";
         }
         cases! {
-            given facts = with_one_day(Facts::by_message_id());
+            given facts = with_one_partition(Facts::by_message_id());
             check identities(&facts);
 
             facts.publish() => "";

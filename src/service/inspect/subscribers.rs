@@ -14,7 +14,7 @@ pub(crate) enum SubscriberRisk {
         "The publication lists individual partitions instead of the inbox table, so a subscriber \
          does not receive the rows of the partitions that are not listed"
     )]
-    SingleDays,
+    SinglePartitions,
     #[error(
         "The publication does not publish deletes. When a duplicate arrives, inboxd can move the \
          stored row to another partition. PostgreSQL replicates that move as a delete and an \
@@ -37,7 +37,7 @@ pub(crate) fn publications_of(table: &Parent, all: &[Publication]) -> Vec<Public
     all.iter()
         .filter(|publication| {
             includes_parent(publication, table)
-                || lists_a_day(publication, table)
+                || lists_a_partition(publication, table)
                 || includes_partition_schema(publication, table)
         })
         .cloned()
@@ -65,7 +65,7 @@ fn subscriber_risk(publication: &Publication, inbox: &Inbox) -> Option<Subscribe
         return Some(SubscriberRisk::NewTables);
     }
     if !includes_parent(publication, table) {
-        return lists_a_day(publication, table).then_some(SubscriberRisk::SingleDays);
+        return lists_a_partition(publication, table).then_some(SubscriberRisk::SinglePartitions);
     }
     if !publication.is_via_root {
         return Some(SubscriberRisk::NewTables);
@@ -94,11 +94,11 @@ fn includes_parent(publication: &Publication, table: &Parent) -> bool {
         || publication.schemas.contains(&table.name.schema)
 }
 
-fn lists_a_day(publication: &Publication, table: &Parent) -> bool {
+fn lists_a_partition(publication: &Publication, table: &Parent) -> bool {
     table
         .partitions
         .iter()
-        .any(|day| publication.lists(day.oid))
+        .any(|partition| publication.lists(partition.oid))
 }
 
 fn includes_partition_schema(publication: &Publication, table: &Parent) -> bool {
@@ -154,7 +154,7 @@ mod tests {
             facts.publish().is_via_root = false => Some(NewTables);
             facts.publish().is_for_all_tables = true => Some(NewTables);
             facts.publish().schemas.push("days".into()) => Some(NewTables);
-            facts.publish().tables = vec![122] => Some(SingleDays);
+            facts.publish().tables = vec![122] => Some(SinglePartitions);
             facts.publish().omits_deletes = true => Some(NoDeletes);
             facts.publish().tables_with_column_list = vec![1] => Some(NoFullIdentity);
             {

@@ -5,16 +5,18 @@ use chrono::{DateTime, Utc};
 use super::{Action, Phase, Step, Target};
 use crate::service::inbox::Inbox;
 
-/// Plans to analyse the day that takes the inserts, if the planner still takes it for almost empty.
+/// Plans to analyse the partition that takes the inserts, if the planner still takes it for almost
+/// empty.
 ///
-/// A vacuum or an analyze of a future day records that it has no rows. A prepared statement then
-/// scans that day sequentially, and keeps its plan until the statistics change. Autovacuum would
-/// take up to a minute to change them. Analysing earlier would only confirm the sequential scan.
+/// A vacuum or an analyze of a future partition records that it has no rows. A prepared statement
+/// then scans that partition sequentially, and keeps its plan until the statistics change.
+/// Autovacuum would take up to a minute to change them. Analysing earlier would only confirm the
+/// sequential scan.
 pub(super) fn analyze(inbox: &Inbox, now: DateTime<Utc>) -> Option<Step> {
     let insert_time = inbox.insert_time(now);
     let today = inbox
         .attached()
-        .find(|day| day.range.contains(insert_time))?;
+        .find(|partition| partition.range.contains(insert_time))?;
     let table = inbox
         .parent
         .attached()
@@ -40,8 +42,8 @@ mod tests {
             check facts.plan();
 
             unchanged() => "";
-            facts.day(22).has_outgrown_statistics = true => "analyze 22";
-            facts.day(21).has_outgrown_statistics = true => "";
+            facts.partition(22).has_outgrown_statistics = true => "analyze 22";
+            facts.partition(21).has_outgrown_statistics = true => "";
         }
     }
 }

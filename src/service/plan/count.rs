@@ -5,7 +5,7 @@ use chrono::{DateTime, Utc};
 use super::{Action, Phase, Step};
 use crate::service::inbox::Inbox;
 
-/// Plans the count that an exposure has made due, once no further message can be doubled.
+/// Plans the count that a deduplication gap has made due, once no further message can be doubled.
 pub(super) fn count_doubled(inbox: &Inbox, now: DateTime<Utc>) -> Option<Step> {
     if !inbox.doubled.is_count_due || inbox.guard.is_none() || inbox.can_store_twice(now) {
         return None;
@@ -25,7 +25,7 @@ mod tests {
     };
 
     #[test]
-    fn a_count_waits_for_the_end_of_the_exposure_and_not_for_the_filter() {
+    fn a_count_waits_for_the_end_of_the_gap_and_not_for_the_filter() {
         let mut repaired = Facts::guarded().inbox();
         repaired.doubled.is_count_due = true;
         cases! {

@@ -59,7 +59,7 @@ fn needed_range(inbox: &Inbox, now: DateTime<Utc>) -> Range {
     };
     let last = today.plus(policy.ahead.into()).max(first);
 
-    // A day that was removed is never created again, even after the retention was raised.
+    // A partition that was removed is never created again, even after the retention was raised.
     Range {
         from: Bound::At(first.start()).max(inbox.stored.removed_until),
         to: Bound::At(last.end()),
@@ -95,7 +95,7 @@ fn free_range(from: DateTime<Utc>, taken: &[Range]) -> Range {
 fn free_name(inbox: &Inbox, from: DateTime<Utc>) -> QualifiedName {
     let day = Day::containing(from);
     let name = inbox.object_names().partition(day);
-    let is_taken = inbox.abandoned_days.contains(&name)
+    let is_taken = inbox.abandoned_partitions.contains(&name)
         || inbox
             .partitions
             .iter()
@@ -118,7 +118,7 @@ mod tests {
     }
 
     #[test]
-    fn the_days_that_inserts_need_are_created_and_a_lost_day_is_not() {
+    fn the_partitions_that_inserts_need_are_created_and_a_lost_partition_is_not() {
         cases! {
             given facts = Facts::guarded();
             check brief(created(&facts));
@@ -127,18 +127,18 @@ mod tests {
             facts.conditions.now = at(27, 0) => "create 27, create 28, create 29";
             facts.conditions.now = at(10, 0) => "";
             facts.change_policy(|stored| stored.policy.ahead = 4) => "create 25, create 26";
-            facts.drop_day(21) => "";
-            facts.drop_day(22) => "create 22";
-            facts.drop_day(23) => "create 23";
+            facts.drop_partition(21) => "";
+            facts.drop_partition(22) => "create 22";
+            facts.drop_partition(23) => "create 23";
             facts.detach(23) => "";
-            { facts.detach(22); facts.day(22).comment = None } => "";
-            { facts.detach(23); facts.day(23).comment = None } => "create 23_0000";
+            { facts.detach(22); facts.partition(22).comment = None } => "";
+            { facts.detach(23); facts.partition(23).comment = None } => "create 23_0000";
             facts.function("guard").comment = None => "";
         }
     }
 
     #[test]
-    fn a_uuid_inbox_gets_past_days_unless_it_has_had_them_before() {
+    fn a_uuid_inbox_gets_past_partitions_unless_it_has_had_them_before() {
         let longer = Facts::by_message_id().with(|facts| {
             facts.change_policy(|stored| stored.policy.retention = Some(6 * DAY));
         });
@@ -147,14 +147,14 @@ mod tests {
             check brief(created(&facts));
 
             unchanged() => "create 16, create 17";
-            facts.drop_day(20) => "create 16, create 17";
+            facts.drop_partition(20) => "create 16, create 17";
             facts.change_policy(|stored| stored.removed_until = Bound::At(at(17, 0)))
                 => "create 17";
         }
     }
 
     #[test]
-    fn a_new_day_fills_exactly_the_gap_that_other_partitions_leave() {
+    fn a_new_partition_fills_exactly_the_gap_that_other_partitions_leave() {
         let taken = [
             Range::new(at(22, 0), at(22, 3)),
             Range::new(at(22, 15), at(22, 18)),
@@ -170,13 +170,13 @@ mod tests {
     }
 
     #[test]
-    fn the_reason_shows_whether_inserts_already_need_the_day() {
+    fn the_reason_shows_whether_inserts_already_need_the_partition() {
         cases! {
             given facts = Facts::guarded();
             check created(&facts)[0].reason;
 
-            facts.drop_day(22) => "inserts need this partition now";
-            facts.drop_day(23) => "inserts will need this partition soon";
+            facts.drop_partition(22) => "inserts need this partition now";
+            facts.drop_partition(23) => "inserts will need this partition soon";
         }
     }
 }

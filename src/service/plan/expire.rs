@@ -63,13 +63,13 @@ fn removable(inbox: &Inbox, conditions: Conditions) -> impl Iterator<Item = &Par
 /// The bound below which no partition may be created again.
 ///
 /// For a UUIDv7 inbox, it is the end of the newest partition that this run or an earlier one
-/// removes. Other inboxes never get past days, so their stored bound stays as it is.
+/// removes. Other inboxes never get past partitions, so their stored bound stays as it is.
 pub(crate) fn removed_until(inbox: &Inbox, conditions: Conditions) -> Bound {
     if inbox.partition_by != PartitionBy::MessageId {
         return inbox.stored.removed_until;
     }
     removable(inbox, conditions)
-        .map(|day| day.range.to)
+        .map(|partition| partition.range.to)
         .fold(inbox.stored.removed_until, Ord::max)
 }
 
@@ -156,7 +156,7 @@ mod tests {
         inbox::{Loosening, Safeguards, Settings},
     };
 
-    /// Stores the expiry of day 18, as an earlier run would have.
+    /// Stores the expiry of partition 18, as an earlier run would have.
     fn record(facts: &mut Facts, lasted: Duration, last_seen: DateTime<Utc>) {
         facts.row(18).expiry = Some(Expiry::new(lasted, last_seen));
     }
@@ -171,7 +171,7 @@ mod tests {
         facts.change_policy(|stored| stored.loosening = Some(loosening));
     }
 
-    /// An inbox whose day 18 is due for removal.
+    /// An inbox whose partition 18 is due for removal.
     fn due(facts: Facts) -> Facts {
         facts.with(|facts| {
             facts.conditions.now = at(23, 0);
@@ -180,7 +180,7 @@ mod tests {
     }
 
     #[test]
-    fn the_delay_counts_only_the_time_in_which_runs_found_the_day_expired() {
+    fn the_delay_counts_only_the_time_in_which_runs_found_the_partition_expired() {
         let removal_of_18 = |facts: &Facts| {
             let inbox = facts.inbox();
             removal_at(
@@ -207,13 +207,13 @@ mod tests {
             { record(&mut facts, 99 * HOUR, at(22, 1)); loosen(&mut facts, at(22, 2)) }
                 => Some(at(23, 12));
             facts.hold(18) => None;
-            facts.day(18).comment = None => None;
+            facts.partition(18).comment = None => None;
             facts.function("guard").comment = None => None;
         }
     }
 
     #[test]
-    fn a_shorter_retention_restarts_the_delay_only_of_days_that_had_not_expired() {
+    fn a_shorter_retention_restarts_the_delay_only_of_partitions_that_had_not_expired() {
         let plan_after = |changes: &[Settings]| {
             let facts = due(Facts::guarded());
             let mut inbox = facts.inbox();
@@ -243,7 +243,7 @@ mod tests {
     }
 
     #[test]
-    fn a_detached_day_comes_back_if_the_configuration_keeps_it() {
+    fn a_detached_partition_comes_back_if_the_configuration_keeps_it() {
         let mut facts = Facts::by_message_id().with(|facts| facts.detach(18));
         assert_eq!(facts.plan(), "");
         facts.configure_retention(30);
@@ -267,9 +267,9 @@ mod tests {
             check brief(remove(&facts.inbox(), facts.conditions));
 
             unchanged() => "detach 18, drop 18";
-            facts.day(18).is_detach_pending = true => "finalize the detach of 18, drop 18";
+            facts.partition(18).is_detach_pending = true => "finalize the detach of 18, drop 18";
             facts.detach(18) => "drop 18";
-            facts.drop_day(18) => "";
+            facts.drop_partition(18) => "";
         }
     }
 

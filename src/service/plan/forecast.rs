@@ -84,18 +84,24 @@ fn simulate_action(action: &Action, inbox: &mut Inbox, now: DateTime<Utc>) {
         Action::Create(target) => {
             let partition = Partition::new(target.partition.clone(), target.range);
             inbox.partitions.push(partition);
-            inbox.partitions.sort_by_key(|day| day.range);
+            inbox.partitions.sort_by_key(|partition| partition.range);
         }
         Action::Attach(target) => set_stage(inbox, target, Stage::Attached),
-        // `Person` is harmless here: if a run began the detach, this plan also removes the day.
+        // `Person` is harmless here: if a run began the detach, this plan also removes the
+        // partition.
         Action::Detach(target) | Action::Finalize(target) => {
             set_stage(inbox, target, Stage::Detached(DetachedBy::Person));
         }
         Action::Drop(target) | Action::Keep(target) => {
-            inbox.partitions.retain(|day| day.name != target.partition);
+            inbox
+                .partitions
+                .retain(|partition| partition.name != target.partition);
         }
         Action::Open(days) => {
-            let attached = inbox.attached().flat_map(|day| day.range.days()).collect();
+            let attached = inbox
+                .attached()
+                .flat_map(|partition| partition.range.days())
+                .collect();
             if let Some(guard) = &mut inbox.guard {
                 guard.accept_days(&attached);
                 guard.open = *days;
@@ -132,8 +138,8 @@ fn set_stage(inbox: &mut Inbox, target: &Target, stage: Stage) {
 }
 
 fn simulate_closing(inbox: &mut Inbox, until: Day, now: DateTime<Utc>) {
-    // The service closes a day just after midnight, but simulated runs are hourly. So date the
-    // closing back to midnight.
+    // The service closes a partition just after midnight, but simulated runs are hourly. So date
+    // the closing back to midnight.
     let is_on_time = now - until.start() < ON_TIME;
     let closed_at = if is_on_time { until.start() } else { now };
 
@@ -201,8 +207,8 @@ mod tests {
 
             unchanged() => "…";
             facts.detach(20) => "22 12h: attach 20, …";
-            facts.day(20).grants.clear() => "22 12h: set privileges, …";
-            facts.day(20).triggers.clear() => "22 12h: repair the inboxd_change triggers, …";
+            facts.partition(20).grants.clear() => "22 12h: set privileges, …";
+            facts.partition(20).triggers.clear() => "22 12h: repair the inboxd_change triggers, …";
             facts.table.policy_comment = None => "22 12h: store the policy, …";
             facts.change_policy(|stored| stored.policy.partition_schema = id("other")) => "…";
         }

@@ -1,5 +1,5 @@
-//! Decides when a day is frozen. That happens only on a server that is so busy that it would
-//! vacuum the day against wraparound before the day is removed.
+//! Decides when a partition is frozen. That happens only on a server that is so busy that it would
+//! vacuum the partition against wraparound before the partition is removed.
 
 use super::{Action, Conditions, Phase, Step, Target};
 use crate::service::inbox::{DAYS_FROZEN_EARLY, Day, Inbox};
@@ -27,7 +27,7 @@ pub(super) fn freeze(inbox: &Inbox, conditions: Conditions) -> Vec<Step> {
         steps.extend(freeze_once_today(inbox, today.plus(-1), today));
     }
 
-    // Without a freeze, a day ages from its creation, which is `ahead` days before it begins.
+    // Without a freeze, a partition ages from its creation, which is `ahead` days before it begins.
     if server.age_if_too_old(policy, policy.ahead).is_some() {
         steps.extend(freeze_once_today(inbox, today.plus(1), today));
     }
@@ -68,18 +68,18 @@ mod tests {
     }
 
     #[test]
-    fn a_day_is_frozen_once_and_only_if_it_would_get_too_old() {
+    fn a_partition_is_frozen_once_and_only_if_it_would_get_too_old() {
         cases! {
             given facts = Facts::guarded().with(|facts| use_per_day(facts, 50));
             check facts.plan();
 
             unchanged() => "freeze 21, freeze 23";
-            // A day lives for 7 days, and for 6 after it was frozen as tomorrow's.
+            // A partition lives for 7 days, and for 6 after it was frozen as tomorrow's.
             use_per_day(&mut facts, 30) => "freeze 23";
             use_per_day(&mut facts, 28) => "";
-            facts.day(21).vacuumed_at = Some(at(22, 0)) => "freeze 23";
-            facts.day(21).vacuumed_at = Some(at(21, 23)) => "freeze 21, freeze 23";
-            facts.day(23).comment = None => "freeze 21";
+            facts.partition(21).vacuumed_at = Some(at(22, 0)) => "freeze 23";
+            facts.partition(21).vacuumed_at = Some(at(21, 23)) => "freeze 21, freeze 23";
+            facts.partition(23).comment = None => "freeze 21";
             facts.change_guard(|state| state.filter = None)
                 => "build the duplicate filter, remove the old duplicate filter \
                     days.inbox_filter_1, freeze 23";

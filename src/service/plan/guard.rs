@@ -1,4 +1,5 @@
-//! Decides when days are opened for inserts, when they are closed, and when the guard is reset.
+//! Decides when partitions are opened for inserts, when they are closed, and when the guard is
+//! reset.
 
 use std::collections::BTreeSet;
 
@@ -70,7 +71,9 @@ pub(super) fn reset(inbox: &Inbox, now: DateTime<Utc>) -> Option<Step> {
     };
 
     // A clock that has gone back by one day does no harm. Reopen days only after a larger jump.
-    let has_today = inbox.attached().any(|day| day.range == today.into());
+    let has_today = inbox
+        .attached()
+        .any(|partition| partition.range == today.into());
     if guard.open.first_open > tomorrow && has_today {
         let reason = "the database's clock has gone back to a day whose partition no longer \
             accepts new rows";
@@ -105,13 +108,14 @@ fn reason_to_distrust_filter(
     // A future day that the filter has recorded has had its reset, and must not cause another.
     let latest_expected = tomorrow.max(guard.open.first_open).number();
     let has_new_future_day =
-        latest_day.is_some_and(|day| day > latest_expected.max(filter.latest_day));
+        latest_day.is_some_and(|latest| latest > latest_expected.max(filter.latest_day));
     has_new_future_day.then_some(
         "a row was inserted into the partition of a future day, which slows down other inserts",
     )
 }
 
-/// Plans to close the past days and to build their filter, unless the filter already has them.
+/// Plans to close the past partitions and to build their filter, unless the filter already has
+/// them.
 pub(super) fn close(inbox: &Inbox, now: DateTime<Utc>) -> Option<Step> {
     let guard = inbox.guard.as_ref()?;
     let until = guard.open.current(Day::containing(now - CLOSE_AFTER));
@@ -172,16 +176,18 @@ mod tests {
             facts.conditions.now = at(24, 0) => None;
             facts.table.partitions.push(partition(25)) => Some([day(22), day(25)]);
             facts.table.partitions.push(partition(26)) => Some([day(22), day(24)]);
-            facts.drop_day(24) => Some([day(22), day(23)]);
-            { facts.drop_day(23); facts.conditions.now = at(24, 0) } => Some([day(24), day(24)]);
-            // Inserts must fail rather than go to a day that knows nothing of today's messages.
+            facts.drop_partition(24) => Some([day(22), day(23)]);
+            { facts.drop_partition(23); facts.conditions.now = at(24, 0) }
+                => Some([day(24), day(24)]);
+            // Inserts must fail rather than go to a partition that knows nothing of today's
+            // messages.
             facts.detach(22) => None;
         }
     }
 
     #[test]
-    fn an_open_day_that_is_created_again_is_opened_again() {
-        let facts = Facts::guarded().with(|facts| facts.drop_day(23));
+    fn an_open_partition_that_is_created_again_is_opened_again() {
+        let facts = Facts::guarded().with(|facts| facts.drop_partition(23));
         assert_eq!(facts.plan(), "create 23, open the upcoming partitions");
     }
 
@@ -226,7 +232,7 @@ mod tests {
     }
 
     #[test]
-    fn past_days_are_closed_but_never_the_last_open_day() {
+    fn past_partitions_are_closed_but_never_the_last_open_partition() {
         let until = |number| Some(Action::Close { until: day(number) });
         cases! {
             given facts = Facts::guarded();

@@ -8,10 +8,10 @@ use std::time::Duration;
 use chrono::{DateTime, TimeDelta, Utc};
 
 use super::{Conditions, expire::expiry};
-use crate::service::inbox::{Allowance, Expiry, Partition, RemovalRules, Stage};
+use crate::service::inbox::{Expiry, GracePeriod, Partition, RemovalRules, Stage};
 
 /// The time beyond what the runs need, so that a short outage causes no warning.
-const GRACE: Duration = Duration::from_hours(3 * 24);
+const MARGIN: Duration = Duration::from_hours(3 * 24);
 
 /// The time after which a partition is overdue, or `None` if it is meant to stay.
 ///
@@ -21,7 +21,7 @@ const GRACE: Duration = Duration::from_hours(3 * 24);
 ///    its range.
 /// 3. The first release, the first resume and the first change of the policy after the expiry each
 ///    start the count again. Later ones do not, so that nothing can postpone it for ever.
-/// 4. The partition gets the time that the runs need to remove it, plus [`GRACE`].
+/// 4. The partition gets the time that the runs need to remove it, plus [`MARGIN`].
 pub(crate) fn overdue_at(
     partition: &Partition,
     rules: RemovalRules,
@@ -35,11 +35,11 @@ pub(crate) fn overdue_at(
 
     let partition = partition.as_if_closed();
     let expires_at = rules.expires_at(&partition)?;
-    let allowance = current_allowance(&partition, rules, conditions)?;
+    let grace_period = current_grace_period(&partition, rules, conditions)?;
     let fresh_starts = [
-        allowance.released_at,
-        allowance.resumed_at,
-        allowance.changed_at,
+        grace_period.released_at,
+        grace_period.resumed_at,
+        grace_period.changed_at,
     ];
     let start = fresh_starts
         .into_iter()
@@ -47,7 +47,7 @@ pub(crate) fn overdue_at(
         .fold(expires_at, Ord::max);
 
     // The recorded interval is untrusted, and may be too long for any date.
-    let allowed = time_for_runs(rules.delay, allowance.run_interval).saturating_add(GRACE);
+    let allowed = time_for_runs(rules.delay, grace_period.run_interval).saturating_add(MARGIN);
     start.checked_add_signed(TimeDelta::from_std(allowed).ok()?)
 }
 
@@ -61,15 +61,15 @@ fn time_for_runs(delay: Duration, interval: Duration) -> Duration {
     first_and_last_run.saturating_add(delay.max(interval))
 }
 
-/// The recorded allowance, completed with what has happened since the last run. A partition has
+/// The recorded grace period, completed with what has happened since the last run. A partition has
 /// one for as long as the stored policy says that it has expired, whatever else keeps it.
-fn current_allowance(
+fn current_grace_period(
     partition: &Partition,
     rules: RemovalRules,
     conditions: Conditions,
-) -> Option<Allowance> {
+) -> Option<GracePeriod> {
     let expired_at = rules.expired_by_policy_at(partition, conditions.now)?;
-    let recorded = partition.expiry.map(|expiry| expiry.allowance);
+    let recorded = partition.expiry.map(|expiry| expiry.grace_period);
     let recorded = recorded.unwrap_or_default();
     // A recorded event stays the first one, even if a longer retention has since moved the expiry
     // past it. A time in the future comes from a wrong clock.
@@ -80,7 +80,7 @@ fn current_allowance(
             .chain(latest)
             .find(|at| *at <= conditions.now)
     };
-    Some(Allowance {
+    Some(GracePeriod {
         released_at: first(recorded.released_at, None),
         resumed_at: first(recorded.resumed_at, conditions.resumed_at),
         changed_at: first(recorded.changed_at, rules.changed_at),
@@ -100,21 +100,21 @@ pub(crate) fn expiry_after_run(
     conditions: Conditions,
     since_last_run: Duration,
 ) -> Option<Expiry> {
-    let mut allowance = current_allowance(partition, rules, conditions)?;
+    let mut grace_period = current_grace_period(partition, rules, conditions)?;
     if conditions.schedule_interval.is_none() {
-        allowance.run_interval = allowance.run_interval.max(since_last_run);
+        grace_period.run_interval = grace_period.run_interval.max(since_last_run);
     }
 
     let now = conditions.now;
     let expiry = expiry(partition, rules, now).unwrap_or(Expiry::interrupted(now));
     Some(Expiry {
-        allowance,
+        grace_period,
         ..expiry
     })
 }
 
 /// What to record about a partition that is held, or whose last hold ends at `released_at`. Its
-/// removal delay starts again, but its allowance stays.
+/// removal delay starts again, but its grace period stays.
 pub(crate) fn expiry_after_hold(
     partition: &Partition,
     rules: RemovalRules,
@@ -123,7 +123,7 @@ pub(crate) fn expiry_after_hold(
     let released_at = released_at.filter(|at| rules.expired_by_policy_at(partition, *at).is_some());
     let mut expiry = partition.expiry.or(released_at.map(Expiry::interrupted))?;
     expiry.is_interrupted = true;
-    expiry.allowance.released_at = expiry.allowance.released_at.or(released_at);
+    expiry.grace_period.released_at = expiry.grace_period.released_at.or(released_at);
     Some(expiry)
 }
 
@@ -132,7 +132,7 @@ mod tests {
     use super::*;
     use crate::service::fixtures::*;
 
-    /// When day 18 is overdue. It expires on 22 December, and the removal delay is a day.
+    /// When partition 18 is overdue. It expires on 22 December, and the removal delay is a day.
     fn overdue(facts: &Facts) -> Option<DateTime<Utc>> {
         let inbox = facts.inbox();
         overdue_at(
@@ -169,7 +169,7 @@ mod tests {
     }
 
     #[test]
-    fn a_day_is_overdue_three_days_after_the_runs_should_have_removed_it() {
+    fn a_partition_is_overdue_three_days_after_the_runs_should_have_removed_it() {
         cases! {
             given facts = Facts::guarded();
             check overdue(&facts);
@@ -187,13 +187,13 @@ mod tests {
 
             facts.hold(18) => None;
             facts.conditions.is_paused = true => None;
-            facts.day(18).comment = None => None;
+            facts.partition(18).comment = None => None;
             facts.detach(18) => None;
         }
     }
 
     #[test]
-    fn only_the_first_release_resume_or_change_grants_a_fresh_allowance() {
+    fn only_the_first_release_resume_or_change_grants_a_fresh_grace_period() {
         for excuse in [release, resume, change_policy] {
             let mut facts = Facts::guarded();
             excuse(&mut facts, at(21, 0));
@@ -230,19 +230,19 @@ mod tests {
     fn a_run_during_a_hold_records_the_first_resume_or_change() {
         for excuse in [resume, change_policy] {
             let mut facts = Facts::guarded();
-            let without_hold = facts.day(18).comment.clone();
+            let without_hold = facts.partition(18).comment.clone();
             facts.hold(18);
             for number in [24, 25] {
                 excuse(&mut facts, at(number, 0));
                 run(&mut facts, at(number, 1), Duration::ZERO);
             }
-            facts.day(18).comment = without_hold;
+            facts.partition(18).comment = without_hold;
             assert_eq!(overdue(&facts), Some(at(28, 0)));
         }
     }
 
     #[test]
-    fn a_run_that_is_configured_to_keep_more_restarts_the_delay_but_not_the_allowance() {
+    fn a_run_that_is_configured_to_keep_more_restarts_the_delay_but_not_the_grace_period() {
         let mut facts = Facts::guarded();
         change_policy(&mut facts, at(23, 0));
         run(&mut facts, at(23, 1), Duration::ZERO);
@@ -258,7 +258,7 @@ mod tests {
     }
 
     #[test]
-    fn a_longer_retention_that_leaves_a_day_expired_grants_no_second_allowance() {
+    fn a_longer_retention_that_leaves_a_partition_expired_grants_no_second_grace_period() {
         let mut facts = Facts::guarded();
         change_policy(&mut facts, at(22, 6));
         run(&mut facts, at(22, 7), Duration::ZERO);

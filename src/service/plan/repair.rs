@@ -1,4 +1,5 @@
-//! Plans the repairs: the steps that remove an inbox's defects, and make its days match the parent.
+//! Plans the repairs: the steps that remove an inbox's defects, and make its partitions match the
+//! parent.
 
 use super::{Action, Phase, Step};
 use crate::service::{
@@ -41,9 +42,12 @@ pub(super) fn triggers_and_keys(inbox: &Inbox) -> Vec<Step> {
             }
             Defect::MissingCtidCheck => steps.push(step(Phase::Adjust, Action::RepairCtidCheck)),
             Defect::MissingKey { tables, .. } => {
-                for day in inbox.attached() {
-                    if day.marker.is_some() && tables.contains(&day.name) {
-                        steps.push(step(Phase::RestoreKey, Action::RestoreKey(day.into())));
+                for partition in inbox.attached() {
+                    if partition.marker.is_some() && tables.contains(&partition.name) {
+                        steps.push(step(
+                            Phase::RestoreKey,
+                            Action::RestoreKey(partition.into()),
+                        ));
                     }
                 }
             }
@@ -103,14 +107,15 @@ mod tests {
             check facts.plan();
 
             facts.function("guard").checksum.clear() => "repair the guard trigger";
-            facts.day(20).triggers.clear() => "repair the inboxd_change triggers";
+            facts.partition(20).triggers.clear() => "repair the inboxd_change triggers";
             facts.function("check_ctid").checksum.clear() => "repair the ctid check triggers";
-            facts.day(20).unique_indexes.clear() => "restore the unique index of 20";
-            { facts.day(20).unique_indexes.clear(); facts.day(20).comment = None } => "";
-            facts.day(20).grants.clear() => "set privileges";
+            facts.partition(20).unique_indexes.clear() => "restore the unique index of 20";
+            { facts.partition(20).unique_indexes.clear(); facts.partition(20).comment = None }
+                => "";
+            facts.partition(20).grants.clear() => "set privileges";
             facts.function("guard").others_may_execute = true => "set privileges";
             facts.descendant(20).has_policies = true => "adjust 20";
-            facts.day(20).is_unlogged = true => "";
+            facts.partition(20).is_unlogged = true => "";
         }
     }
 

@@ -19,18 +19,20 @@ use crate::service::inbox::{GuardState, Inbox, Stage};
 /// 5. Partitions and the guard are repaired. A damaged guard gets no other step. An intact guard is
 ///    reset after a restore, or if a clock or an insert was far in the future. A table that
 ///    somebody has attached is recorded if it is empty, and damages the guard if it has rows.
-/// 6. The days that follow today without a gap are opened for inserts.
+/// 6. The partitions that follow today without a gap are opened for inserts.
 /// 7. A partition is removed if it has inboxd's comment and no hold, every run during
 ///    `removal_delay` found it expired, and the clocks of host and database agree. Its retention
 ///    counts from when it was closed to inserts, or from the end of its range if that is later.
 ///    Where the configuration keeps more than the stored policy, the configuration applies.
-/// 8. A minute after midnight, past days are closed to inserts and their keys added to the filter.
-///    A step adds a limited number of keys, and is due until the filter covers all closed days. The
-///    filter that it replaces is removed. `run/standbys.rs` can postpone all removals.
+/// 8. A minute after midnight, past partitions are closed to inserts and their keys added to the
+///    filter. A step adds a limited number of keys, and is due until the filter covers all closed
+///    partitions. The filter that it replaces is removed. `run/standbys.rs` can postpone all
+///    removals.
 /// 9. Yesterday and tomorrow are frozen, if the server would vacuum them against wraparound.
 ///    Today is analysed once it has outgrown statistics that say it is almost empty.
-/// 10. While an undo has pinned the inbox to one day, rules 4 and 6 to 9 do not apply.
-/// 11. After an exposure, the doubled messages are counted once no further one can be doubled.
+/// 10. While an undo has pinned the inbox to one partition, rules 4 and 6 to 9 do not apply.
+/// 11. After a deduplication gap, the doubled messages are counted once no further one can be
+///     doubled.
 pub(crate) fn plan(inbox: &Inbox, conditions: Conditions) -> Vec<Step> {
     if conditions.is_paused {
         return plan_during_pause(inbox, conditions);
@@ -48,7 +50,8 @@ pub(crate) fn plan(inbox: &Inbox, conditions: Conditions) -> Vec<Step> {
         let is_guard_intact = inbox.guard_defects().next().is_none();
         if is_guard_intact {
             steps.extend(guard::reset(inbox, conditions.now));
-            // This must follow `reattach` and `create`, because it opens the days that they add.
+            // This must follow `reattach` and `create`, because it opens the partitions that they
+            // add.
             steps.extend(guard::open(inbox, &steps, conditions.now));
             steps.extend(guard::close(inbox, conditions.now));
             steps.extend(guard::remove_old_filters(inbox));
@@ -209,17 +212,17 @@ mod tests {
     }
 
     #[test]
-    fn a_day_that_was_detached_by_hand_comes_back_while_it_is_needed() {
+    fn a_partition_that_was_detached_by_hand_comes_back_while_it_is_needed() {
         cases! {
             given facts = Facts::by_message_id();
             check facts.plan();
 
             facts.detach(20) => "attach 20";
-            facts.day(20).is_detach_pending = true => "finalize the detach of 20, attach 20";
+            facts.partition(20).is_detach_pending = true => "finalize the detach of 20, attach 20";
             facts.detach(18) => "";
-            facts.day(18).is_detach_pending = true => "finalize the detach of 18";
+            facts.partition(18).is_detach_pending = true => "finalize the detach of 18";
             { facts.detach(18); facts.hold(18) } => "attach 18";
-            { facts.detach(20); facts.day(20).comment = None } => "";
+            { facts.detach(20); facts.partition(20).comment = None } => "";
         }
     }
 
@@ -262,9 +265,9 @@ mod tests {
     fn the_most_urgent_steps_come_first_and_a_pinned_inbox_is_only_repaired() {
         let next_day = Facts::guarded().with(|facts| {
             facts.change_policy(|stored| stored.policy.removal_delay = Duration::ZERO);
-            facts.drop_day(18);
+            facts.drop_partition(18);
             facts.conditions.now = at(23, 12);
-            facts.day(22).unique_indexes.clear();
+            facts.partition(22).unique_indexes.clear();
         });
         cases! {
             given facts = next_day.clone();

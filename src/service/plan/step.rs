@@ -24,7 +24,7 @@ pub(crate) struct Conditions {
 }
 
 impl Conditions {
-    /// Returns the usual conditions: the clocks agree, there is no pause, and no day needs a
+    /// Returns the usual conditions: the clocks agree, there is no pause, and no partition needs a
     /// freeze.
     pub(crate) fn at(now: DateTime<Utc>) -> Self {
         Self {
@@ -104,7 +104,8 @@ impl Step {
         if let Action::Adjust { table } | Action::RemoveFilter { table } = &self.action {
             return table;
         }
-        self.target().map_or(&self.inbox, |day| &day.partition)
+        self.target()
+            .map_or(&self.inbox, |target| &target.partition)
     }
 
     /// Whether both steps are part of one change, such as the detach and the drop of a partition.
@@ -157,9 +158,9 @@ pub(crate) enum Action {
     Drop(Target),
     /// Keep a detached partition as an ordinary table instead of dropping it.
     Keep(Target),
-    /// Vacuum a day while that is cheap, so that a vacuum against wraparound has less to do.
+    /// Vacuum a partition while that is cheap, so that a vacuum against wraparound has less to do.
     Freeze(Target),
-    /// Update the planner's statistics of a day.
+    /// Update the planner's statistics of a partition.
     Analyze(Target),
     SetPrivileges,
     /// Set a table's row-level security and replica identity to what the inbox needs.
@@ -237,20 +238,21 @@ pub(crate) enum Phase {
     Upgrade,
     /// Store the policy, set privileges, and record attachments.
     Configure,
-    /// Create or attach the days that inserts need.
+    /// Create or attach the partitions that inserts need.
     Provide,
     RepairGuard,
     RestoreKey,
-    /// Let inserts use the new days.
+    /// Let inserts use the new partitions.
     Open,
     Analyze,
     /// Repairs that need a short lock on a table which is in use.
     Adjust,
     Remove,
-    /// Close the past days, and build their filter. It comes late, because it reads whole days.
+    /// Close the past partitions, and build their filter. It comes late, because it reads whole
+    /// partitions.
     Close,
     RemoveFilter,
-    /// Count the messages that an exposure has doubled.
+    /// Count the messages that a deduplication gap has doubled.
     Count,
     Freeze,
 }
@@ -294,7 +296,7 @@ mod tests {
 
     fn target(number: u32) -> Target {
         Target {
-            partition: day_name(number),
+            partition: partition_name(number),
             range: day(number).into(),
         }
     }
@@ -320,7 +322,7 @@ mod tests {
     }
 
     #[test]
-    fn a_removal_waits_for_the_schedule_and_a_new_day_does_not() {
+    fn a_removal_waits_for_the_schedule_and_a_new_partition_does_not() {
         assert!(Phase::Remove.waits_for_schedule());
         assert!(!Phase::Provide.waits_for_schedule());
     }

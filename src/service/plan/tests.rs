@@ -115,7 +115,7 @@ const REASONS_TO_STAY: [(&str, Change); 6] = [
 ];
 
 #[test]
-fn only_a_day_of_ours_without_any_reason_to_stay_is_removed() {
+fn only_a_partition_of_ours_without_any_reason_to_stay_is_removed() {
     assert_eq!(planned_actions(|_, _| {}), "detach, drop");
     assert_eq!(
         planned_actions(|inbox, _| inbox.stored.policy.on_expiry = OnExpiry::Keep),
@@ -178,7 +178,7 @@ const OPEN: &str = "open the upcoming partitions of public.inbox";
 const FILTER: &str = "build the duplicate filter of public.inbox";
 
 #[test]
-fn a_day_is_opened_after_it_is_created_and_closed_a_minute_after_midnight() {
+fn a_partition_is_opened_after_it_is_created_and_closed_a_minute_after_midnight() {
     let mut inbox = guarded();
     assert_eq!(
         run(&mut inbox, at("2026-12-23T00:00:30Z")),
@@ -220,7 +220,7 @@ fn a_pause_allows_only_the_filter_that_a_repair_has_asked_for() {
 
 proptest! {
     #[test]
-    fn a_guarded_day_stays_for_the_retention_after_its_last_possible_insert(
+    fn a_guarded_partition_stays_for_the_retention_after_its_last_possible_insert(
         hours in prop::collection::vec(prop_oneof![0i64..30, 100i64..400], 1..40),
     ) {
         let mut inbox = guarded();
@@ -230,7 +230,8 @@ proptest! {
             for _ in 0..hours {
                 now += TimeDelta::hours(1);
                 prop_assert!(inbox.accepts_messages(now));
-                // The simulation may date a day's closing up to two hours early, so allow for that.
+                // The simulation may date a partition's closing up to two hours early, so allow for
+                // that.
                 last_inserts.insert(inbox.insert_time(now), now - TimeDelta::hours(2));
             }
             run(&mut inbox, now);
@@ -264,9 +265,10 @@ proptest! {
             run(&mut inbox, now);
             prop_assert!(inbox.runway_end(now) >= Some(Day::containing(now).plus(2).end()));
             prop_assert!(inbox.partitions.is_sorted_by(|a, b| a.range.to <= b.range.from));
-            gone.retain(|old| inbox.attached().all(|day| day.name != old.name));
-            for day in gone {
-                prop_assert!(day.marker.is_some() && day.range.ends_by(now - (72 + 24) * HOUR));
+            gone.retain(|old| inbox.attached().all(|partition| partition.name != old.name));
+            for partition in gone {
+                prop_assert!(partition.marker.is_some());
+                prop_assert!(partition.range.ends_by(now - (72 + 24) * HOUR));
             }
             prop_assert_eq!(run(&mut inbox, now), [""; 0], "a second run does nothing");
         }

@@ -1,4 +1,4 @@
-//! inboxd's advisory locks. The run lock lets only one maintenance run work on a database.
+//! The keys of inboxd's advisory locks, the wait for one, and the locks of adoptions and webhooks.
 
 use std::time::Duration;
 
@@ -29,27 +29,6 @@ const WEBHOOK_LOCKS: i32 = SEQUENCE_LOCKS + 1;
 const MAX_WAIT: Duration = Duration::from_secs(600);
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
-/// Waits for the run lock. Fails if another session still has it after [`MAX_WAIT`].
-pub(crate) async fn acquire_run_lock(session: &mut Session) -> Result<()> {
-    let never_cancelled = CancellationToken::new();
-    acquire_run_lock_unless(session, &never_cancelled).await?;
-    Ok(())
-}
-
-/// Waits for the run lock, and fails after [`MAX_WAIT`]. Returns `false` without the lock if `stop`
-/// is cancelled first.
-pub(crate) async fn acquire_run_lock_unless(
-    session: &mut Session,
-    stop: &CancellationToken,
-) -> Result<bool> {
-    acquire(session, RUN_LOCK, "maintenance run", stop).await
-}
-
-/// Takes the run lock if no other session has it, and returns whether it did.
-pub(crate) async fn try_run_lock(session: &mut Session) -> Result<bool> {
-    try_acquire(session, RUN_LOCK).await
-}
-
 /// Takes the adoption lock if no adoption is running, and returns whether it did. Unlike
 /// [`try_acquire`], it leaves the session's `idle_session_timeout` alone.
 pub(crate) async fn try_adoption_lock(session: &mut Session) -> Result<bool> {
@@ -58,12 +37,6 @@ pub(crate) async fn try_adoption_lock(session: &mut Session) -> Result<bool> {
         ADOPTION_LOCK
     );
     session.fetch_value(&Role::Login, try_lock).await
-}
-
-pub(crate) async fn release_run_lock(session: &mut Session) -> Result<()> {
-    let unlock = sql!("select pg_advisory_unlock({RUN_LOCK})", RUN_LOCK);
-    session.fetch_value::<bool>(&Role::Login, unlock).await?;
-    Ok(())
 }
 
 /// Releases whichever locks the session holds.
@@ -126,7 +99,7 @@ pub(crate) async fn hand_over_webhook_lock(
 ///
 /// A blocking call would hold a snapshot, and a concurrent detach by the holder of the lock would
 /// wait for that snapshot.
-async fn acquire(
+pub(super) async fn acquire(
     session: &mut Session,
     lock: i64,
     holder: &str,
@@ -153,7 +126,7 @@ async fn acquire(
 
 /// Takes a lock if it is free, and returns whether it did. From then on, with or without the lock,
 /// the server ends our session if it is idle for a minute, which frees its locks.
-async fn try_acquire(session: &mut Session, lock: i64) -> Result<bool> {
+pub(super) async fn try_acquire(session: &mut Session, lock: i64) -> Result<bool> {
     let try_lock = sql!(
         "select pg_try_advisory_lock({lock})
          from set_config('idle_session_timeout', '1min', false)",

@@ -62,8 +62,8 @@ pub(crate) fn preview(inbox: &Inbox, settings: &Settings, now: DateTime<Utc>) ->
         return changed;
     }
     changed.change_policy(settings, now);
-    // The observation has advanced `removed_until` over the days that the old retention was about
-    // to remove. A new retention may keep them, so go back to the stored value.
+    // The observation has advanced `removed_until` over the partitions that the old retention was
+    // about to remove. A new retention may keep them, so go back to the stored value.
     if let Some(stored) = inbox.parent.stored_policy() {
         changed.stored.removed_until = stored.removed_until;
     }

@@ -48,9 +48,9 @@ pub(super) fn limit_locks_on_workers_sql(lock_timeout: Duration) -> Sql {
     )
 }
 
-/// The statement that must begin a transaction which changes the days of this inbox, if any. With a
-/// foreign key to a reference table, Citus must change the shards one after the other.
-pub(super) fn before_change_of_days_sql(table: &Parent) -> Option<Sql> {
+/// The statement that must begin a transaction which changes the partitions of this inbox, if any.
+/// With a foreign key to a reference table, Citus must change the shards one after the other.
+pub(super) fn before_change_of_partitions_sql(table: &Parent) -> Option<Sql> {
     if !table.is_distributed() || table.related_tables.is_empty() {
         return None;
     }
@@ -131,8 +131,8 @@ pub(super) async fn statistics<T: DeserializeOwned>(
     table: &Parent,
 ) -> Vec<T> {
     let query = sql!(
-        "select json_agg(day) from ({days}) as day",
-        days = sql!(sql_file!("citus/shards"), inbox = table.oid)
+        "select json_agg(sizes) from ({partitions}) as sizes",
+        partitions = sql!(sql_file!("citus/shards"), inbox = table.oid)
     );
     let role = Role::owner_or_login(&table.owner);
     // Errors are ignored here, because `reach_all_shards` reports an unreachable worker.

@@ -22,10 +22,10 @@ impl LockShortage {
     pub(crate) fn find(
         server: &ServerState,
         policy: &Policy,
-        indexes_per_day: u64,
+        indexes_per_partition: u64,
     ) -> Option<Self> {
         // Each partition takes one lock for its table, and one for each index.
-        let locks_per_duplicate = policy.partition_count()? * (1 + indexes_per_day);
+        let locks_per_duplicate = policy.partition_count()? * (1 + indexes_per_partition);
         let needed_per_connection = locks_per_duplicate.div_ceil(CONNECTIONS_PER_DUPLICATE);
         if server.locks_per_connection >= needed_per_connection {
             return None;

@@ -75,11 +75,11 @@ fn partition_name_sql(inbox: &Inbox) -> Sql {
     let mut names = Vec::new();
     // In a distributed inbox, `tableoid` names a shard. The bounds find its partition.
     if inbox.parent.is_distributed() {
-        names.extend(inbox.attached().map(|day| {
+        names.extend(inbox.attached().map(|partition| {
             sql!(
                 "case when {within} then {name} end",
-                within = partitions::within_sql(day.range, inbox),
-                name = day.name.quoted()
+                within = partitions::within_sql(partition.range, inbox),
+                name = partition.name.quoted()
             )
         }));
     }

@@ -14,6 +14,7 @@ pub(crate) mod placeholders;
 pub(crate) mod remedy_sql;
 pub(crate) mod retries;
 mod role;
+pub(crate) mod run_lock;
 pub(crate) mod scan_limit;
 mod script;
 pub(crate) mod standbys;
@@ -26,7 +27,7 @@ pub(crate) mod waits;
 pub(crate) use self::{
     catalog::blockers::WaitsFor,
     connection::{
-        ConnectionString, Database, Heartbeat, Session, TurnLength, UrlSource,
+        ConnectionString, Database, Heartbeat, Session, SlotLength, UrlSource,
         wait_for_connections_to_end,
     },
     role::Role,

@@ -21,12 +21,14 @@ pub(crate) fn cure(defect: &Defect, inbox: &QualifiedName) -> Vec<Sql> {
         }
         Defect::MissingKey { key, tables } => tables
             .iter()
-            .map(|day| deduplicate_and_add_key(day, key))
+            .map(|partition| deduplicate_and_add_key(partition, key))
             .collect(),
-        Defect::UnmarkedDays(days) => days.iter().map(comments::mark_sql).collect(),
-        Defect::UnloggedDays(days) => days
+        Defect::UnmarkedPartitions(partitions) => {
+            partitions.iter().map(comments::mark_sql).collect()
+        }
+        Defect::UnloggedPartitions(partitions) => partitions
             .iter()
-            .map(|day| sql!("alter table {day} set logged", day))
+            .map(|partition| sql!("alter table {partition} set logged", partition))
             .collect(),
         Defect::OtherOwner {
             owner,
@@ -77,21 +79,21 @@ pub(crate) fn grant_create(schema: &str, role: &Identifier) -> Sql {
 }
 
 /// Adds the columns that the inbox gained while a partition was detached, so it can be reattached.
-pub(crate) fn add_missing_columns(inbox: &Inbox, day: &Partition) -> Vec<Sql> {
+pub(crate) fn add_missing_columns(inbox: &Inbox, partition: &Partition) -> Vec<Sql> {
     // If the partition has a column that the inbox lacks, it may be a rename, so suggest nothing.
-    let is_renamed = day
+    let is_renamed = partition
         .columns
         .iter()
         .any(|name| inbox.parent.column(name).is_none());
-    if is_renamed || !matches!(day.stage, Stage::Detached(_)) {
+    if is_renamed || !matches!(partition.stage, Stage::Detached(_)) {
         return Vec::new();
     }
     inbox
         .parent
         .columns
         .iter()
-        .filter(|column| !column.is_generated && !day.columns.contains(&column.name))
-        .map(|column| add_column(&day.name, column))
+        .filter(|column| !column.is_generated && !partition.columns.contains(&column.name))
+        .map(|column| add_column(&partition.name, column))
         .collect()
 }
 

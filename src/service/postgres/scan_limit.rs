@@ -28,7 +28,11 @@ pub(crate) async fn of_table(session: &mut Session, table: &Parent) -> Result<Du
 
 /// The limit for a statement that may read any partition of an inbox, attached or detached.
 pub(crate) async fn of_inbox(session: &mut Session, inbox: &Inbox) -> Result<Duration> {
-    let partitions = inbox.partitions.iter().map(|day| day.oid).collect();
+    let partitions = inbox
+        .partitions
+        .iter()
+        .map(|partition| partition.oid)
+        .collect();
     of_parts(session, &inbox.parent, partitions).await
 }
 

@@ -42,7 +42,7 @@ pub(crate) struct Report {
 
 /// Waits until no standby has an old snapshot, but at most for [`MAX_WAIT`].
 ///
-/// All runs on a server share one wait, and so one connection, which needs no turn. A run that
+/// All runs on a server share one wait, and so one connection, which needs no slot. A run that
 /// arrives during a wait gets the result of that wait.
 pub(crate) async fn wait_until_idle(
     database: &Database,
@@ -57,7 +57,7 @@ pub(crate) async fn wait_until_idle(
         return Ok(report);
     }
 
-    let mut session = database.connect_without_turn().await?;
+    let mut session = database.connect_without_slot().await?;
     let report = Report {
         are_idle: poll_until_idle(&mut session).await?,
         at: Instant::now(),

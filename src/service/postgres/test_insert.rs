@@ -67,7 +67,7 @@ pub(crate) async fn test_disk(
 }
 
 /// Runs the test insert, and returns its error if it fails. If a duplicate was accepted, it also
-/// records an exposure, and makes the guard search all days.
+/// records a deduplication gap, and makes the guard search all partitions.
 ///
 /// An old row can violate a constraint that was added as `not valid`, which says nothing about new
 /// messages. In that case a second test, with the latest message, decides whether inserts fail.
@@ -76,8 +76,8 @@ pub(crate) async fn test_insert(
     inbox: &Inbox,
     now: DateTime<Utc>,
 ) -> Result<TestOutcome> {
-    let days = sampled_days(inbox, now);
-    let any_message = find_any_message_sql(inbox, &days);
+    let partitions = sampled_partitions(inbox, now);
+    let any_message = find_any_message_sql(inbox, &partitions);
     let violation = match insert_again(session, inbox, any_message.clone()).await {
         Ok(TestOutcome::Passed) => return test_unvalidated_checks(session, inbox).await,
         Ok(outcome) => return Ok(outcome),
@@ -88,9 +88,9 @@ pub(crate) async fn test_insert(
     };
 
     // A test without a row would pass, so it falls back on the row that has failed.
-    let mut latest_message: Vec<Sql> = days
+    let mut latest_message: Vec<Sql> = partitions
         .iter()
-        .map(|day| find_latest_message_sql(inbox, day, constraint_type))
+        .map(|partition| find_latest_message_sql(inbox, partition, constraint_type))
         .collect();
     latest_message.extend(any_message);
     match insert_again(session, inbox, latest_message).await? {
@@ -110,7 +110,7 @@ async fn test_unvalidated_checks(session: &mut Session, inbox: &Inbox) -> Result
         let constraints = catalog::unvalidated(session, &inbox.parent).await?;
         let mut searches = Vec::new();
         for condition in constraints.into_iter().filter_map(|it| it.condition) {
-            let search = |day| find_violation_sql(inbox, day, &condition);
+            let search = |partition| find_violation_sql(inbox, partition, &condition);
             searches.extend(inbox.attached().map(search));
         }
         insert_again(session, inbox, searches).await
@@ -146,7 +146,7 @@ async fn insert_again(
         Ok(()) => Ok(TestOutcome::Passed),
         Err(error) if error.kind == ErrorKind::Busy => Ok(TestOutcome::Skipped),
         Err(error) if error.kind == ErrorKind::AcceptedTwice => {
-            report_exposure(session, inbox, &error).await?;
+            report_gap(session, inbox, &error).await?;
             Err(error)
         }
         // Omit the error's DETAIL, which would quote the row and may be confidential.
@@ -157,10 +157,10 @@ async fn insert_again(
     }
 }
 
-/// Records that duplicates can get in, and makes the guard search all days until it is repaired.
-/// Fails only if the database is unreachable.
-async fn report_exposure(session: &mut Session, inbox: &Inbox, error: &Error) -> Result<()> {
-    let statements = report_exposure_sql(inbox, error);
+/// Records that duplicates can get in, and makes the guard search all partitions until it is
+/// repaired. Fails only if the database is unreachable.
+async fn report_gap(session: &mut Session, inbox: &Inbox, error: &Error) -> Result<()> {
+    let statements = report_gap_sql(inbox, error);
     match session.execute_as(&inbox.parent.owner, statements).await {
         Ok(()) => Ok(()),
         Err(error) if error.kind == ErrorKind::Unreachable => Err(error),
@@ -170,18 +170,15 @@ async fn report_exposure(session: &mut Session, inbox: &Inbox, error: &Error) ->
     }
 }
 
-fn report_exposure_sql(inbox: &Inbox, error: &Error) -> Vec<Sql> {
+fn report_gap_sql(inbox: &Inbox, error: &Error) -> Vec<Sql> {
     // The start time is unknown, because the earlier catalog checks could not see this fault.
-    let exposure = [OpenProblem::exposure(
-        inbox,
-        error.message.clone(),
-        UNKNOWN_TIME,
-    )];
+    let gap = [OpenProblem::gap(inbox, error.message.clone(), UNKNOWN_TIME)];
     let no_event = None;
-    // End any open exposure first, because `begin_sql` would keep its row, with its start time.
+    // End any open deduplication gap first, because `begin_sql` would keep its row, with its start
+    // time.
     let mut statements = vec![
-        problems::end_sql(&exposure, no_event),
-        problems::begin_sql(&exposure, no_event),
+        problems::end_sql(&gap, no_event),
+        problems::begin_sql(&gap, no_event),
     ];
     if inbox.guard.is_some() {
         let report = guard::report_bypass_sql(&inbox.object_names());
@@ -218,24 +215,29 @@ fn test_insert_sql(inbox: &Inbox, searches: Vec<Sql>) -> Sql {
     )
 }
 
-/// The days in which to look for a stored row, the newest first.
-fn sampled_days(inbox: &Inbox, now: DateTime<Utc>) -> Vec<&Partition> {
+/// The partitions in which to look for a stored row, the newest first.
+fn sampled_partitions(inbox: &Inbox, now: DateTime<Utc>) -> Vec<&Partition> {
     // Citus cannot lock a row across shards.
     if inbox.parent.is_distributed() {
         return Vec::new();
     }
-    let mut days: Vec<&Partition> = inbox
+    let mut partitions: Vec<&Partition> = inbox
         .attached()
-        .filter(|day| inbox.has_begun(day, now) && !inbox.removal_rules().has_expired(day, now))
+        .filter(|partition| {
+            inbox.has_begun(partition, now) && !inbox.removal_rules().has_expired(partition, now)
+        })
         .collect();
-    days.reverse();
-    days
+    partitions.reverse();
+    partitions
 }
 
 /// Returns the searches for any stored row. With a guard, today comes last, because its rows do not
 /// test the guard.
-fn find_any_message_sql(inbox: &Inbox, days: &[&Partition]) -> Vec<Sql> {
-    let mut searches: Vec<Sql> = days.iter().map(|day| find_sample_sql(inbox, day)).collect();
+fn find_any_message_sql(inbox: &Inbox, partitions: &[&Partition]) -> Vec<Sql> {
+    let mut searches: Vec<Sql> = partitions
+        .iter()
+        .map(|partition| find_sample_sql(inbox, partition))
+        .collect();
     if inbox.guard.is_some() && !searches.is_empty() {
         searches.rotate_left(1);
     }
@@ -247,13 +249,14 @@ fn find_any_message_sql(inbox: &Inbox, days: &[&Partition]) -> Vec<Sql> {
 ///
 /// It finds nothing unless the inbox has a `not valid` constraint of this type. A duplicate is
 /// refused before its foreign keys are checked, so for those the row must be newer than the key.
-fn find_latest_message_sql(inbox: &Inbox, day: &Partition, constraint_type: &str) -> Sql {
+fn find_latest_message_sql(inbox: &Inbox, partition: &Partition, constraint_type: &str) -> Sql {
     sql!(
         "if not found then
-           select * into sample from only {day} as stored
+           select * into sample from only {partition} as stored
            where row({key}) is not null and stored.ctid >= (
              select format('(%s,0)', greatest(0,
-               pg_relation_size({day_name}) / current_setting('block_size')::int - {LAST_PAGES}
+               pg_relation_size({partition_name}) / current_setting('block_size')::int
+                 - {LAST_PAGES}
              ))::tid
            ) and exists (
              select from pg_constraint as added
@@ -262,8 +265,8 @@ fn find_latest_message_sql(inbox: &Inbox, day: &Partition, constraint_type: &str
            )
            order by age(stored.xmin), stored.ctid desc limit 1 for update skip locked;
          end if;",
-        day = day.name,
-        day_name = day.name.quoted(),
+        partition = partition.name,
+        partition_name = partition.name.quoted(),
         key = inbox.key.names(),
         table = inbox.parent.oid,
         constraint_type,
@@ -272,30 +275,30 @@ fn find_latest_message_sql(inbox: &Inbox, day: &Partition, constraint_type: &str
 }
 
 /// Like [`find_sample_sql`], but picks a row for which the `condition` of a check is false.
-fn find_violation_sql(inbox: &Inbox, day: &Partition, condition: &str) -> Sql {
+fn find_violation_sql(inbox: &Inbox, partition: &Partition, condition: &str) -> Sql {
     sql!(
         "if not found then
-           select * into sample from {day} as stored
+           select * into sample from {partition} as stored
            where stored.ctid < '({FIRST_PAGES},0)' and row({key}) is not null and not ({condition})
            limit 1 for update skip locked;
          end if;",
-        day = day.name,
+        partition = partition.name,
         key = inbox.key.names(),
         condition = Sql::from_catalog(condition),
         FIRST_PAGES,
     )
 }
 
-/// Returns the PL/pgSQL that picks a stored row of `day`, unless one was found already. It locks
-/// the row: if that were deleted meanwhile, the test would see a false failure.
-fn find_sample_sql(inbox: &Inbox, day: &Partition) -> Sql {
+/// Returns the PL/pgSQL that picks a stored row of `partition`, unless one was found already. It
+/// locks the row: if that were deleted meanwhile, the test would see a false failure.
+fn find_sample_sql(inbox: &Inbox, partition: &Partition) -> Sql {
     sql!(
         "if not found then
            select * into sample from {inbox} as stored where {within} and row({key}) is not null
            limit 1 for update skip locked;
          end if;",
         inbox = inbox.name(),
-        within = partitions::within_sql(day.range, inbox),
+        within = partitions::within_sql(partition.range, inbox),
         key = inbox.key.names(),
     )
 }

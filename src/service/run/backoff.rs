@@ -49,7 +49,7 @@ pub(crate) fn retry_after_failure(
     let earlier_failures = find_retry(step, last_run).map_or(0, |(_, retry)| retry.failures);
 
     let after_cost = was_costly(&properties, error, took).then(|| {
-        let longest = if properties.reads_whole_days {
+        let longest = if properties.reads_whole_partitions {
             LONGEST_BACKOFF
         } else {
             LONGEST_URGENT_BACKOFF
@@ -73,7 +73,7 @@ fn was_costly(properties: &Properties, error: &Error, took: Duration) -> bool {
         // The server finds a row that violates a bound or a key by scanning for it.
         ErrorKind::InvalidData => true,
         // Any other error, such as a full disk, can come at the end of a scan.
-        _ => properties.reads_whole_days,
+        _ => properties.reads_whole_partitions,
     }
 }
 

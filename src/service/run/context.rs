@@ -41,9 +41,9 @@ pub(super) struct Memory {
     pub(super) configured: HashSet<Uuid>,
     /// When each inbox was last seen to refuse all duplicates. The service checks every few
     /// seconds, so this is more recent than the time that the last run stored.
-    pub(super) exact_at: HashMap<Uuid, DateTime<Utc>>,
+    pub(super) unique_at: HashMap<Uuid, DateTime<Utc>>,
     /// The inboxes that were seen while they could store a message twice, until a run has requested
-    /// their count. The exposure may have ended by the time of that run.
+    /// their count. The deduplication gap may have ended by the time of that run.
     pub(super) uncounted: HashSet<Uuid>,
 }
 
@@ -68,12 +68,12 @@ impl Context {
     }
 
     /// Reads the server and the inboxes in the scope. It also updates this process's memory of
-    /// exposures: see [`Self::note_exposures`].
+    /// deduplication gaps: see [`Self::note_gaps`].
     pub(crate) async fn observe(&self, session: &mut Session) -> Result<Observation> {
         let server = catalog::server_state(session).await?;
         let metadata = Metadata::read(session, &self.scope).await?;
         let observation = metadata.observe(session, self, server).await?;
-        self.note_exposures(&observation);
+        self.note_gaps(&observation);
         Ok(observation)
     }
 
@@ -85,12 +85,12 @@ impl Context {
     }
 
     /// Remembers which inboxes refuse all duplicates now, and which could store a message twice. A
-    /// later exposure is dated from the last time that an inbox refused all.
-    pub(crate) fn note_exposures(&self, observation: &Observation) {
+    /// later deduplication gap is dated from the last time that an inbox refused all.
+    pub(crate) fn note_gaps(&self, observation: &Observation) {
         let mut memory = self.memory();
         for inbox in &observation.inboxes {
-            if inbox.exposure(observation.now).is_none() {
-                memory.exact_at.insert(inbox.stored.id, observation.now);
+            if inbox.gap(observation.now).is_none() {
+                memory.unique_at.insert(inbox.stored.id, observation.now);
             }
             if inbox.can_store_twice(observation.now) {
                 memory.uncounted.insert(inbox.stored.id);
@@ -98,7 +98,7 @@ impl Context {
         }
     }
 
-    /// Whether the inbox was seen exposed, and no run has stored yet that a count is due.
+    /// Whether the inbox was seen to have a gap, and no run has stored yet that a count is due.
     pub(super) fn is_uncounted(&self, inbox: &Inbox) -> bool {
         self.memory().uncounted.contains(&inbox.stored.id)
     }

@@ -5,7 +5,7 @@ use tokio_util::sync::CancellationToken;
 use crate::service::{
     error::{ErrorKind, Result},
     inbox::Parent,
-    postgres::{Session, Store, advisory_locks, catalog},
+    postgres::{Session, Store, catalog, run_lock},
 };
 
 /// Creates the schema `inboxd` if it is missing, but only if the database already has an inbox. It
@@ -21,7 +21,7 @@ pub(crate) async fn restore(session: &mut Session, stop: &CancellationToken) -> 
     if tables.is_empty() {
         return Ok(());
     }
-    if advisory_locks::acquire_run_lock_unless(session, stop).await? {
+    if run_lock::acquire_unless(session, stop).await? {
         let tables: Vec<&Parent> = tables.iter().collect();
         Store::install(session, &tables).await?;
     }

@@ -2,6 +2,7 @@
 
 pub(crate) mod apply_settings;
 pub(crate) mod backoff;
+pub(crate) mod clock_check;
 pub(crate) mod command;
 mod context;
 pub(crate) mod control_schema;

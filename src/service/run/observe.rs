@@ -2,10 +2,10 @@
 
 use std::{collections::HashMap, time::Duration};
 
-use chrono::{DateTime, TimeDelta, Utc};
+use chrono::{DateTime, Utc};
 use uuid::Uuid;
 
-use super::Context;
+use super::{Context, clock_check};
 use crate::service::{
     error::{Error, Result},
     inbox::{Advice, Inbox, Parent, Scope, Wraparound},
@@ -17,9 +17,6 @@ use crate::service::{
         store::inboxes::Postponement,
     },
 };
-
-/// No partition is removed while the host's and the database's clocks differ by more than this.
-const CLOCK_TOLERANCE: TimeDelta = TimeDelta::minutes(5);
 
 /// The state of the server and of its inboxes at one moment.
 #[derive(Debug, Default)]
@@ -74,8 +71,8 @@ impl Metadata {
         names.extend(remembered.inboxes.iter().map(|known| known.table.clone()));
         let candidates = catalog::tables(session, &names).await?;
 
-        // An undo may have removed an empty day since the stored partitions were read. Read them
-        // again, so that this day is not reported as lost.
+        // An undo may have removed an empty partition since the stored partitions were read. Read
+        // them again, so that this partition is not reported as lost.
         let mut guards = candidates.tables.iter().filter_map(Parent::guard_state);
         if guards.any(|guard| guard.is_pinned) {
             remembered.partitions = Store::open(session).await?.partitions().await?;
@@ -134,19 +131,13 @@ impl Metadata {
 }
 
 impl Observation {
-    /// Counts the days that are due for removal as removed already. The plan then stores that
+    /// Counts the partitions that are due for removal as removed already. The plan then stores that
     /// before it removes them, so that no later run creates them again.
     pub(crate) fn advance_removed_until(&mut self) {
         let conditions = self.conditions();
         for inbox in &mut self.inboxes {
             inbox.stored.removed_until = plan::removed_until(inbox, conditions);
         }
-    }
-
-    /// The difference between the clocks of database and host, if it is beyond the tolerance.
-    pub(crate) fn excessive_clock_difference(&self) -> Option<TimeDelta> {
-        let difference = (self.server.now - self.server.host_time).abs();
-        (difference > CLOCK_TOLERANCE).then_some(difference)
     }
 
     /// Whether removals have to wait until the standbys of this server are idle.
@@ -164,14 +155,14 @@ impl Observation {
     /// Returns the conditions as if maintenance were not paused, so that health checks and `inboxd
     /// plan` still show the steps that are due.
     pub(crate) fn conditions_without_pause(&self) -> Conditions {
-        // Without the server's statistics, a run could not know which days it has frozen.
+        // Without the server's statistics, a run could not know which partitions it has frozen.
         let wraparound = if self.server.counts_rows {
             self.wraparound
         } else {
             None
         };
         Conditions {
-            clocks_agree: self.excessive_clock_difference().is_none(),
+            clocks_agree: clock_check::excessive_difference(&self.server).is_none(),
             wraparound,
             resumed_at: self.resumed_at,
             schedule_interval: self.schedule_interval,
@@ -185,7 +176,7 @@ impl Observation {
         let Some(wraparound) = self.wraparound else {
             return Vec::new();
         };
-        // The days of a distributed inbox age with the transactions of other servers.
+        // The partitions of a distributed inbox age with the transactions of other servers.
         let policies = self
             .inboxes
             .iter()

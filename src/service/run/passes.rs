@@ -1,9 +1,9 @@
 //! One maintenance run: lock, read, plan, apply, record. A failed step does not stop unrelated
 //! steps, and repeating a successful run changes nothing.
 //!
-//! A run begins in a short turn on its server. If it needs a long turn and none is free, it does
-//! its other steps, disconnects, and goes on once it has one. It also disconnects while it waits
-//! for the standbys.
+//! A run begins in a short connection slot on its server. If it needs a long slot and none is free,
+//! it does its other steps, disconnects, and goes on once it has one. It also disconnects while it
+//! waits for the standbys.
 
 use std::{
     collections::HashSet,
@@ -25,8 +25,8 @@ use crate::service::{
     inbox::{Inbox, Settings},
     plan::{self, Action, Phase, Step},
     postgres::{
-        History, RunRecord, Session, StepRecord, Store, TurnLength, advisory_locks, catalog, steps,
-        store::runs::StepOutcome,
+        History, RunRecord, Session, SlotLength, StepRecord, Store, advisory_locks, catalog,
+        run_lock, steps, store::runs::StepOutcome,
     },
 };
 
@@ -34,8 +34,8 @@ use crate::service::{
 /// repaired guard needs a new filter.
 const MAX_PASSES: u32 = 6;
 
-/// A run that has waited this long for a long turn takes a short one, in case a repair is due.
-const LONG_TURN_WAIT: Duration = Duration::from_secs(60);
+/// A run that has waited this long for a long slot takes a short one, in case a repair is due.
+const LONG_SLOT_WAIT: Duration = Duration::from_secs(60);
 
 const NOT_TRIED: &str = "this step was not tried, because consumers have already been blocked \
     while another step waited for a lock in vain";
@@ -62,8 +62,8 @@ pub(crate) struct Run {
     /// The failed steps with which this run has blocked consumers.
     blocking_failures: Vec<StepRecord>,
     steps_of_last_run: Vec<StepRecord>,
-    /// Whether some work was put off in this turn, because no long turn was free.
-    needs_long_turn: bool,
+    /// Whether some work was put off in this slot, because no long slot was free.
+    needs_long_slot: bool,
     standbys: Standbys,
     /// Why the last observation could not be stored. The run goes on, and ends with this error.
     store_error: Option<Error>,
@@ -128,7 +128,7 @@ impl Run {
             blocking_failures: Vec::new(),
             started_by,
             steps_of_last_run: Vec::new(),
-            needs_long_turn: false,
+            needs_long_slot: false,
             standbys: Standbys::default(),
             store_error: None,
             show_progress: log_progress,
@@ -143,7 +143,7 @@ impl Run {
     /// Applies the due steps and records the run. The record has the failed steps and the run's own
     /// error. `Err` means that the run could not be recorded.
     pub(crate) async fn finish(&mut self) -> Result<RunRecord> {
-        let worked = self.work_in_turns().await;
+        let worked = self.work_in_slots().await;
         let Err(error) = worked else {
             let error = self.store_error.take();
             return self
@@ -167,69 +167,69 @@ impl Run {
         self.journal.finish(&mut session, &self.steps, error).await
     }
 
-    /// Does the run's work, and continues in further turns while some of it has been put off.
-    async fn work_in_turns(&mut self) -> Result<()> {
-        self.work_in_turn().await?;
-        while (self.needs_long_turn || self.standbys.is_wait_due())
+    /// Does the run's work, and continues in further slots while some of it has been put off.
+    async fn work_in_slots(&mut self) -> Result<()> {
+        self.work_in_slot().await?;
+        while (self.needs_long_slot || self.standbys.is_wait_due())
             && !self.context.stop.is_cancelled()
         {
-            self.wait_for_next_turn().await?;
-            self.work_in_turn().await?;
+            self.wait_for_next_slot().await?;
+            self.work_in_slot().await?;
         }
         Ok(())
     }
 
-    /// Gives up the connection and the run lock, waits for a long turn or for the standbys, and
+    /// Gives up the connection and the run lock, waits for a long slot or for the standbys, and
     /// connects again.
-    async fn wait_for_next_turn(&mut self) -> Result<()> {
+    async fn wait_for_next_slot(&mut self) -> Result<()> {
         self.session.close();
         let Context { database, stop, .. } = &self.context;
 
-        let mut long_turn = None;
-        if self.needs_long_turn {
-            let wait = timeout(LONG_TURN_WAIT, database.wait_for_turn(TurnLength::Long));
-            long_turn = stop
+        let mut long_slot = None;
+        if self.needs_long_slot {
+            let wait = timeout(LONG_SLOT_WAIT, database.wait_for_slot(SlotLength::Long));
+            long_slot = stop
                 .run_until_cancelled(wait)
                 .await
-                .and_then(|turn| turn.ok());
+                .and_then(|slot| slot.ok());
         } else if let Some(waited) = stop.run_until_cancelled(self.standbys.wait(database)).await {
             waited?;
         }
-        self.needs_long_turn = false;
+        self.needs_long_slot = false;
 
         // After the timeout a repair may be due. After a stop, the run must record its end.
-        let turn = match long_turn {
-            Some(turn) => turn?,
-            None => database.wait_for_turn(TurnLength::Short).await?,
+        let slot = match long_slot {
+            Some(slot) => slot?,
+            None => database.wait_for_slot(SlotLength::Short).await?,
         };
-        self.session = database.connect_with_turn(turn).await?;
+        self.session = database.connect_with_slot(slot).await?;
         Ok(())
     }
 
-    /// Tries to take a long turn, which a scan or a long wait needs, and returns whether the run
-    /// has one. After one refusal it stops trying until the next turn. Otherwise the run could put
+    /// Tries to take a long slot, which a scan or a long wait needs, and returns whether the run
+    /// has one. After one refusal it stops trying until the next slot. Otherwise the run could put
     /// off a detach, and then try the drop that follows it.
-    fn try_long_turn(&mut self) -> bool {
-        if !self.needs_long_turn && !self.session.try_long_turn() {
-            self.needs_long_turn = true;
+    fn try_long_slot(&mut self) -> bool {
+        if !self.needs_long_slot && !self.session.try_long_slot() {
+            self.needs_long_slot = true;
         }
-        !self.needs_long_turn
+        !self.needs_long_slot
     }
 
-    /// Takes the run lock, and returns whether it did. Waiting for another run needs a long turn.
+    /// Takes the run lock, and returns whether it did. Waiting for another run needs a long slot.
     async fn acquire_run_lock(&mut self) -> Result<bool> {
-        if advisory_locks::try_run_lock(&mut self.session).await? {
+        if run_lock::try_acquire(&mut self.session).await? {
             return Ok(true);
         }
-        if !self.try_long_turn() {
+        if !self.try_long_slot() {
             return Ok(false);
         }
-        advisory_locks::acquire_run_lock_unless(&mut self.session, &self.context.stop).await
+        run_lock::acquire_unless(&mut self.session, &self.context.stop).await
     }
 
-    /// Does all the work that the current turn allows. It does none if another run has the lock and
+    /// Does all the work that the current slot allows. It does none if another run has the lock and
     /// this one cannot wait for it, or is stopped.
-    async fn work_in_turn(&mut self) -> Result<()> {
+    async fn work_in_slot(&mut self) -> Result<()> {
         if !self.acquire_run_lock().await? {
             return Ok(());
         }
@@ -237,14 +237,14 @@ impl Run {
         if let Some(last_run) = store.last_finished_run().await? {
             self.steps_of_last_run = last_run.steps;
         }
-        // A cheap failure of an earlier turn is tried again, as it would be by a new run.
+        // A cheap failure of an earlier slot is tried again, as it would be by a new run.
         self.steps.retain(|record| !is_cheap_failure(record));
 
         if self.started_by != StartedBy::Repair {
             self.apply_settings().await?;
         }
         let (observation, last_pass) = self.make_passes().await?;
-        if self.needs_long_turn || self.context.stop.is_cancelled() || !self.started_by.may_wait() {
+        if self.needs_long_slot || self.context.stop.is_cancelled() || !self.started_by.may_wait() {
             return Ok(());
         }
 
@@ -312,7 +312,7 @@ impl Run {
             match rules::decide(&step, &situation) {
                 Decision::Apply => {}
                 Decision::ApplyInLongTurn => {
-                    if !self.try_long_turn() {
+                    if !self.try_long_slot() {
                         continue;
                     }
                 }

@@ -9,7 +9,7 @@ use super::{Context, Observation};
 use crate::service::{
     error::Result,
     format,
-    history::exposures,
+    history::gaps,
     plan::{Phase, Step},
     postgres::{
         Event, EventKind, History, Session, Sql, Store,
@@ -79,7 +79,7 @@ pub(super) fn summarize(done: &[DoneStep]) -> Option<String> {
 
 /// Stores each inbox's policy and partitions, and whether the inbox could accept duplicates. It
 /// also grants the inboxes' roles what they need in the schema `inboxd`, deletes old events, and
-/// requests a count of doubled messages for each inbox that was exposed.
+/// requests a count of doubled messages for each inbox that has had a gap.
 pub(crate) async fn store_observation(
     session: &mut Session,
     context: &Context,
@@ -91,16 +91,16 @@ pub(crate) async fn store_observation(
         .map(|inbox| &inbox.parent)
         .collect();
     let mut store = Store::open(session).await?;
-    let stored_exact_times: HashMap<_, _> = store.exact_times().await?.into_iter().collect();
+    let stored_unique_times: HashMap<_, _> = store.unique_times().await?.into_iter().collect();
     store
-        .write(observation_sql(observation, &stored_exact_times))
+        .write(observation_sql(observation, &stored_unique_times))
         .await?;
     store.share_with(&tables).await?;
     request_doubled_counts(&mut store, context, observation).await?;
 
-    let exact_at = latest_exact_times(context, stored_exact_times);
+    let unique_at = latest_unique_times(context, stored_unique_times);
     let now = observation.now;
-    exposures::find(&observation.inboxes, &exact_at, now)
+    gaps::find(&observation.inboxes, &unique_at, now)
         .record(&mut store)
         .await?;
 
@@ -111,8 +111,8 @@ pub(crate) async fn store_observation(
     Ok(())
 }
 
-/// Requests a count of doubled messages for each inbox that this process has seen exposed. That is
-/// stored before the repair, so that not even a run that is killed can lose it.
+/// Requests a count of doubled messages for each inbox in which this process has seen a gap. That
+/// is stored before the repair, so that not even a run that is killed can lose it.
 async fn request_doubled_counts(
     store: &mut Store<'_>,
     context: &Context,
@@ -132,12 +132,12 @@ async fn request_doubled_counts(
 /// the removal delay keeps counting if those tables cannot be written.
 fn observation_sql(
     observation: &Observation,
-    exact_times: &HashMap<Uuid, DateTime<Utc>>,
+    unique_times: &HashMap<Uuid, DateTime<Utc>>,
 ) -> Vec<Sql> {
     let now = observation.now;
     let conditions = observation.conditions();
     let mut statements = Vec::new();
-    let mut exact_inboxes = Vec::new();
+    let mut unique_inboxes = Vec::new();
     for inbox in &observation.inboxes {
         // A policy that cannot be read must not overwrite the stored copy.
         if !inbox.parent.has_unreadable_policy() {
@@ -146,25 +146,25 @@ fn observation_sql(
         statements.extend(partitions::save_total_loss_sql(inbox));
         if conditions.records_expiry() {
             // Every run stores this time, unless the inbox is failing.
-            let last_run_at = exact_times.get(&inbox.stored.id).unwrap_or(&now);
+            let last_run_at = unique_times.get(&inbox.stored.id).unwrap_or(&now);
             let since_last_run = (now - *last_run_at).to_std().unwrap_or_default();
             statements.push(partitions::save_sql(inbox, conditions, since_last_run));
         }
-        if inbox.exposure(now).is_none() {
-            exact_inboxes.push(inbox.stored.id);
+        if inbox.gap(now).is_none() {
+            unique_inboxes.push(inbox.stored.id);
         }
     }
 
-    statements.push(inboxes::confirm_exact_sql(exact_inboxes, now));
+    statements.push(inboxes::confirm_unique_sql(unique_inboxes, now));
     statements
 }
 
 /// Returns when each inbox was last seen to refuse all duplicates, by this process or by any run.
-fn latest_exact_times(
+fn latest_unique_times(
     context: &Context,
     stored_times: impl IntoIterator<Item = (Uuid, DateTime<Utc>)>,
 ) -> HashMap<Uuid, DateTime<Utc>> {
-    let mut times = context.memory().exact_at.clone();
+    let mut times = context.memory().unique_at.clone();
     for (id, stored) in stored_times {
         let latest = times.entry(id).or_insert(stored);
         *latest = stored.max(*latest);

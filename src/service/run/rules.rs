@@ -49,14 +49,14 @@ pub(super) struct Situation<'a> {
     pub(super) has_left_removal: bool,
     /// Whether this pass has built a filter, which may need further steps.
     pub(super) has_built_filter: bool,
-    /// Whether the inbox was exposed, and the run could not store that a count is due.
+    /// Whether the inbox has had a gap, and the run could not store that a count is due.
     pub(super) is_count_unstored: bool,
 }
 
 #[derive(Debug)]
 pub(super) enum Decision<'a> {
     Apply,
-    /// The step can take long, so the run applies it only once it has a long turn.
+    /// The step can take long, so the run applies it only once it has a long slot.
     ApplyInLongTurn,
     Skip(Reason<'a>),
 }
@@ -88,7 +88,7 @@ pub(super) enum Reason<'a> {
 ///    partitions that `order.rs` has put behind the removal also wait for that decision.
 /// 5. A count or a freeze waits for the next pass if this one has built a filter, because the next
 ///    step of that filter is more urgent.
-/// 6. No step but a removal may end an exposure before its count is stored as due.
+/// 6. No step but a removal may end a deduplication gap before its count is stored as due.
 /// 7. A step whose failure was costly waits for the end of its backoff, except in a manual run.
 /// 8. Once a failed wait for a lock has blocked the consumers of an inbox, no step that could block
 ///    them again is applied in this run. The service also waits for the end of that backoff,
@@ -101,7 +101,7 @@ pub(super) fn decide<'a>(step: &Step, situation: &Situation<'a>) -> Decision<'a>
 
     // A removal can scan its partition for `keep_while`.
     let properties = steps::properties(&step.action, situation.inbox);
-    if step.phase == Phase::Remove || properties.reads_whole_days {
+    if step.phase == Phase::Remove || properties.reads_whole_partitions {
         Decision::ApplyInLongTurn
     } else {
         Decision::Apply
@@ -292,7 +292,7 @@ mod tests {
 
     fn target(number: u32) -> Target {
         Target {
-            partition: day_name(number),
+            partition: partition_name(number),
             range: day(number).into(),
         }
     }

@@ -69,10 +69,10 @@ impl ManagedDatabase {
         webhook: Option<Webhook>,
     ) -> (Self, Workers) {
         let watchdog = Watchdog::default();
-        // Copy the context before `skip_turns`, so that the scheduler still takes turns.
+        // Copy the context before `skip_slots`, so that the scheduler still takes slots.
         let scheduler_context = with_heartbeat(&context, &watchdog.scheduler);
-        // Only runs and `init` wait for a turn on the server. Health checks and requests do not.
-        context.database.skip_turns();
+        // Only runs and `init` wait for a slot on the server. Health checks and requests do not.
+        context.database.skip_slots();
         let observer_context = with_heartbeat(&context, &watchdog.observer);
 
         let scheduler = Scheduler::new(scheduler_context.clone(), config.schedule.cron.clone());
@@ -100,7 +100,7 @@ impl ManagedDatabase {
         self.context.database.name.as_deref()
     }
 
-    /// The prefix of the paths of this database's page and API, without a trailing slash. The
+    /// The prefix of the paths of this database's web UI and API, without a trailing slash. The
     /// database of `DATABASE_URL` is served at the root, so its prefix is empty.
     pub(super) fn path_prefix(&self) -> String {
         match self.name() {

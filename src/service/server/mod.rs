@@ -4,7 +4,6 @@ mod http;
 mod managed_database;
 mod metrics;
 mod observer;
-mod page;
 mod rates;
 mod recorder;
 mod run_reason;
@@ -12,6 +11,7 @@ mod scheduler;
 mod serve;
 mod set_up;
 mod watchdog;
+mod web_ui;
 mod webhook;
 
 pub(crate) use self::{serve::serve, set_up::InitMode};

@@ -221,17 +221,17 @@ impl Observer {
 
     /// Replaces a connection whose backend has grown, to free its memory on the server.
     ///
-    /// Both connections are open for a moment, so the renewal needs a turn. Without a free turn, it
+    /// Both connections are open for a moment, so the renewal needs a slot. Without a free slot, it
     /// is tried again after the next check. After a failure, it waits until the backend grows
     /// again.
     async fn renew_connection(&mut self) -> Result<()> {
         let database = &self.context.database;
         if let Some(checker) = &mut self.checker
             && checker.has_large_backend
-            && let Some(_turn) = database.try_turn()
+            && let Some(_slot) = database.try_slot()
         {
             checker.has_large_backend = false;
-            let mut session = database.connect_without_turn().await?;
+            let mut session = database.connect_without_slot().await?;
             // Health checks never keep a read-only connection, so the old one stays.
             if session.backend.is_read_only {
                 return Ok(());

@@ -76,15 +76,15 @@ impl Rates {
             let now = statistics.get(oid)?;
             Some(growth(before, now))
         };
-        let growth_of_days: Vec<Statistics> = inbox
+        let growth_of_partitions: Vec<Statistics> = inbox
             .attached()
-            .filter_map(|day| growth_of(&day.oid))
+            .filter_map(|partition| growth_of(&partition.oid))
             .collect();
         // Count scans of the current filter table only: a run scans the old one to rebuild it.
         let guard_calls = current_filter_table(inbox)
             .and_then(|table| growth_of(&table.oid))
             .map_or(0, |growth| growth.scans);
-        count_messages(&growth_of_days, guard_calls)
+        count_messages(&growth_of_partitions, guard_calls)
     }
 }
 
@@ -129,25 +129,25 @@ impl Timeline {
     }
 }
 
-/// Counts the new messages and duplicates between two checks. `days` has the increase of each
+/// Counts the new messages and duplicates between two checks. `partitions` has the increase of each
 /// partition's statistics, and `guard_calls` the increase of index scans on the filter.
 ///
 /// 1. The guard trigger scans the filter once per row. Scans without an insert are duplicates, up
 ///    to the number of stored rows that were fetched. The rest were refused for other reasons.
 /// 2. Inserts count only up to the increase in live rows, which excludes rolled-back inserts.
 /// 3. A duplicate of an earlier day moves a row to today. That insert is not a new message.
-fn count_messages(days: &[Statistics], guard_calls: i64) -> Counts {
+fn count_messages(partitions: &[Statistics], guard_calls: i64) -> Counts {
     let mut inserted = 0;
     let mut fetched = 0;
     let mut committed = 0;
     let mut removed = 0;
-    for day in days {
-        inserted += day.inserted;
-        fetched += day.fetched;
+    for partition in partitions {
+        inserted += partition.inserted;
+        fetched += partition.fetched;
         // Live rows grow by the committed inserts, less the deletes.
-        committed += (day.live + day.deleted).clamp(0, day.inserted);
-        // A day that has lost live rows may have given them to today.
-        removed += (-day.live).clamp(0, day.deleted);
+        committed += (partition.live + partition.deleted).clamp(0, partition.inserted);
+        // A partition that has lost live rows may have given them to today.
+        removed += (-partition.live).clamp(0, partition.deleted);
     }
 
     let duplicates = (guard_calls - inserted).clamp(0, fetched);

@@ -7,7 +7,7 @@ use tokio::time::Instant;
 use crate::service::{
     error::Error,
     health::check::Checked,
-    history::{Transition, exposures},
+    history::{Transition, gaps},
     inbox::QualifiedName,
     plan::{Step, plan},
     run::{Context, apply_settings, backoff},
@@ -23,8 +23,8 @@ pub(super) enum RunReason {
     /// The service has settings for this inbox, and has not stored them yet.
     PendingSettings(QualifiedName),
     /// An inbox has begun or ceased to accept duplicates. Only a run records that in the history.
-    Exposure {
-        /// The exposure's key in `inboxd.problems`.
+    DeduplicationGap {
+        /// The deduplication gap's key in `inboxd.problems`.
         key: String,
         transition: Transition,
     },
@@ -33,7 +33,7 @@ pub(super) enum RunReason {
 /// Returns the reasons to start a run now that follow from the state of the inboxes.
 pub(super) fn from_inboxes(context: &Context, checked: &Checked) -> Vec<RunReason> {
     let mut reasons = urgent_steps(checked);
-    reasons.extend(unrecorded_exposures(checked));
+    reasons.extend(unrecorded_gaps(checked));
     for inbox in &checked.observation.inboxes {
         if apply_settings::is_pending(context, inbox) {
             reasons.push(RunReason::PendingSettings(inbox.name().clone()));
@@ -63,17 +63,18 @@ fn urgent_steps(checked: &Checked) -> Vec<RunReason> {
     reasons
 }
 
-/// The exposures that have begun or ended, and that the history does not show that way yet.
-fn unrecorded_exposures(checked: &Checked) -> Vec<RunReason> {
+/// The deduplication gaps that have begun or ended, and that the history does not show that way
+/// yet.
+fn unrecorded_gaps(checked: &Checked) -> Vec<RunReason> {
     let observation = &checked.observation;
-    // These times only date an exposure. The run records the date, so none is needed here.
-    let last_exact_times = HashMap::new();
-    let exposures = exposures::find(&observation.inboxes, &last_exact_times, observation.now);
+    // These times only date a deduplication gap. The run records the date, so none is needed here.
+    let last_unique_times = HashMap::new();
+    let gaps = gaps::find(&observation.inboxes, &last_unique_times, observation.now);
 
     let mut reasons = Vec::new();
-    for change in exposures.changes(&checked.open_problems) {
+    for change in gaps.changes(&checked.open_problems) {
         for row in change.rows {
-            reasons.push(RunReason::Exposure {
+            reasons.push(RunReason::DeduplicationGap {
                 key: row.key,
                 transition: change.transition,
             });

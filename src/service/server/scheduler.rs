@@ -17,7 +17,7 @@ use crate::service::{
     adopt,
     config::Cron,
     error::{Error, Result},
-    postgres::{RunRecord, Session, TurnLength},
+    postgres::{RunRecord, Session, SlotLength},
     run::{Context, Run, StartedBy},
 };
 
@@ -97,7 +97,7 @@ impl Scheduler {
     pub(super) async fn run(self) {
         let context = self.context.clone();
         let remove_watch = adopt::remove_abandoned_watch(&context.database);
-        // The removal waits for a turn, and an operator's request must not wait behind it.
+        // The removal waits for a slot, and an operator's request must not wait behind it.
         tokio::join!(
             context.stop.run_until_cancelled(remove_watch),
             self.serve_requests()
@@ -111,7 +111,7 @@ impl Scheduler {
         let mut requests = vec![startup_request];
         while !stop.is_cancelled() {
             if !requests.is_empty() {
-                let connect = self.connect_in_turn(&mut requests);
+                let connect = self.connect_in_slot(&mut requests);
                 let Some(session) = stop.run_until_cancelled(connect).await else {
                     return;
                 };
@@ -129,21 +129,21 @@ impl Scheduler {
         }
     }
 
-    /// Connects for a run once it has its turn, and adds the requests that arrive until then. An
-    /// operator's request ends the wait, because the API never waits for a turn.
-    async fn connect_in_turn(&mut self, requests: &mut Vec<Request>) -> Result<Session> {
+    /// Connects for a run once it has its slot, and adds the requests that arrive until then. An
+    /// operator's request ends the wait, because the API never waits for a slot.
+    async fn connect_in_slot(&mut self, requests: &mut Vec<Request>) -> Result<Session> {
         let database = &self.context.database;
-        let mut waiting = Box::pin(database.wait_for_turn(TurnLength::Short));
+        let mut waiting = Box::pin(database.wait_for_slot(SlotLength::Short));
         while !requests.iter().any(Request::is_from_operator) {
             tokio::select! {
-                turn = &mut waiting => return database.connect_with_turn(turn?).await,
+                slot = &mut waiting => return database.connect_with_slot(slot?).await,
                 _ = self.queue.recv_many(requests, ALL_QUEUED) => {}
             }
         }
 
-        // Stop waiting, so that no turn is set aside for this run while it connects.
+        // Stop waiting, so that no slot is set aside for this run while it connects.
         drop(waiting);
-        database.connect_without_turn().await
+        database.connect_without_slot().await
     }
 
     /// Executes one run for these requests. Operators get its id or its error as soon as it begins.
@@ -298,7 +298,7 @@ async fn finish_in_own_task(mut run: Run) -> Result<RunRecord> {
 /// Decides what has started a run.
 ///
 /// A run counts as scheduled for ten minutes after each time of the schedule. So a restart does not
-/// miss that time, and the run that closes a day can freeze it while its pages are in memory.
+/// miss that time, and the run that closes a partition can freeze it while its pages are in memory.
 fn started_by(requests: &[Request], cron: &Cron) -> StartedBy {
     let is_from_operator = requests.iter().any(Request::is_from_operator);
     let is_from_cron = requests.iter().any(|request| request.is_from_cron);

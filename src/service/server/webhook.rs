@@ -48,7 +48,7 @@ pub(super) struct Webhook {
 struct PostLog {
     receiver: Receiver,
     is_responsible: bool,
-    /// The verdict of the last post.
+    /// The health status of the last post.
     posted: String,
     /// True if this process has sent a post that is not yet recorded in the database.
     is_unsaved: bool,
@@ -109,20 +109,20 @@ impl Webhook {
         let Ok(mut log) = Arc::clone(&self.log).try_lock_owned() else {
             return;
         };
-        let verdict = verdict_text(snapshot);
+        let status = status_text(snapshot);
 
         // The process that has posted an outage posts its end, before another one can take over.
-        let must_follow_up = log.is_unsaved && log.posted != verdict;
+        let must_follow_up = log.is_unsaved && log.posted != status;
         if !must_follow_up && let Some(session) = session {
             // Errors are ignored, because the health check reports them.
             let _ = timeout(DATABASE_TIMEOUT, log.synchronize(session)).await;
         }
-        if !log.is_responsible || log.posted == verdict {
+        if !log.is_responsible || log.posted == status {
             return;
         }
 
         let body = post_body(database, snapshot);
-        tokio::spawn(post_and_remember(log, body, verdict).in_current_span());
+        tokio::spawn(post_and_remember(log, body, status).in_current_span());
     }
 
     /// Moves the webhook's lock to the health check's new session, if this process has the lock.
@@ -153,7 +153,7 @@ impl PostLog {
                 .write(vec![webhooks::save_sql(id, &self.posted)])
                 .await?;
             self.is_unsaved = false;
-        } else if let Some(posted) = store.posted_verdict(id).await? {
+        } else if let Some(posted) = store.posted_status(id).await? {
             self.posted = posted;
         }
 
@@ -174,7 +174,7 @@ fn post_body(database: &Database, snapshot: &Snapshot) -> Value {
 }
 
 /// The status and the titles of the problems. A change of this text causes a post.
-fn verdict_text(snapshot: &Snapshot) -> String {
+fn status_text(snapshot: &Snapshot) -> String {
     let mut lines = vec![snapshot.status.to_string()];
     for problem in &snapshot.problems {
         lines.push(format!("• {}", problem.title));
@@ -198,12 +198,12 @@ fn chat_text(database: &Database, snapshot: &Snapshot) -> String {
     lines.join("\n")
 }
 
-/// Posts the body, and remembers its verdict if the post succeeds. A failure is only logged:
-/// the verdict still differs, so a later health check posts again.
-async fn post_and_remember(mut log: OwnedMutexGuard<PostLog>, body: Value, verdict: String) {
+/// Posts the body, and remembers its health status if the post succeeds. A failure is only logged:
+/// the health status still differs, so a later health check posts again.
+async fn post_and_remember(mut log: OwnedMutexGuard<PostLog>, body: Value, status: String) {
     match log.receiver.post_with_retries(&body).await {
         Ok(()) => {
-            log.posted = verdict;
+            log.posted = status;
             log.is_unsaved = true;
         }
         Err(error) => {

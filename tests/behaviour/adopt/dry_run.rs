@@ -279,7 +279,7 @@ async fn a_warning_needs_a_reason_in_the_table_or_its_statistics() {
 
 #[tokio::test]
 #[ignore = "slow"]
-async fn the_dry_run_foresees_the_verdict_on_a_lock_table_that_is_too_small() {
+async fn the_dry_run_foresees_the_warning_about_a_lock_table_that_is_too_small() {
     let scenario = table_with_a_message().await;
     let indexes = "create index on inbox (topic); create index on inbox (done_at)";
     scenario.app.execute(indexes).await;

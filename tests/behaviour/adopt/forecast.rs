@@ -77,13 +77,17 @@ async fn live_through_the_forecast(retention_days: i64) {
     let today = || scenario.server.clock.now().date_naive();
     let takeover = date_of(&plan["forecast"]["daily_partitions_from"]);
     let removal = date_of(&plan["forecast"]["original_removed_at"]);
-    let uses_days = "select exists (select from inbox where tableoid <> 'inbox_adopted'::regclass)";
+    let uses_partitions =
+        "select exists (select from inbox where tableoid <> 'inbox_adopted'::regclass)";
     while today() < removal {
         scenario.run().await;
         assert!(scenario.exists("inbox_adopted").await, "{}", today());
         let is_taken_over = today() >= takeover;
         receive_half_a_day(&scenario).await;
-        assert_eq!(scenario.app.value::<bool>(uses_days).await, is_taken_over);
+        assert_eq!(
+            scenario.app.value::<bool>(uses_partitions).await,
+            is_taken_over
+        );
     }
     assert_size(&scenario, &plan, "/forecast/disk/peak_bytes").await;
     assert_eq!(scenario.run().await.done("drop"), ["inbox_adopted"]);

@@ -77,7 +77,7 @@ async fn rich_table() -> Scenario {
 }
 
 #[tokio::test]
-async fn grants_checks_keys_policies_and_sequences_follow_to_the_new_days() {
+async fn grants_checks_keys_policies_and_sequences_follow_to_the_new_partitions() {
     let scenario = rich_table().await;
     scenario
         .ok(&[
@@ -169,7 +169,7 @@ async fn an_interrupted_adoption_has_no_deadline() {
 }
 
 #[tokio::test]
-async fn a_day_with_unfinished_work_is_kept_with_a_warning() {
+async fn a_partition_with_unfinished_work_is_kept_with_a_warning() {
     let scenario = table_with_a_message().await;
     scenario
         .ok(&[
@@ -209,7 +209,8 @@ async fn a_day_with_unfinished_work_is_kept_with_a_warning() {
 
 #[tokio::test]
 #[ignore = "slow"]
-async fn without_the_function_of_keep_while_days_are_kept_until_the_condition_is_given_again() {
+async fn without_the_function_of_keep_while_partitions_are_kept_until_the_condition_is_given_again()
+{
     let scenario = table_with_a_message().await;
     let condition = "--keep-while=topic is null";
     let policy = ["--retention=1d", "--removal-delay=0s", condition];
@@ -332,10 +333,10 @@ async fn an_inbox_is_not_adopted_again_without_a_retention() {
 
 #[tokio::test]
 #[ignore = "slow"]
-async fn an_inbox_that_is_adopted_again_does_not_create_its_removed_uuidv7_days() {
+async fn an_inbox_that_is_adopted_again_does_not_create_its_removed_uuidv7_partitions() {
     let flags = ["--partition-by=message_id", "--retention=2d"];
     let scenario = Scenario::inbox_with(&flags).await;
-    // An older day stays, so the removed days are a gap.
+    // An older partition stays, so the removed partitions are a gap.
     scenario.ok(&["hold", "2027-02-28", "--reason=audit"]).await;
     scenario.live_days(6).await;
     scenario.ok(&["release", "2027-02-28"]).await;
@@ -396,7 +397,7 @@ async fn the_status_of_a_database_without_an_inbox_offers_adopt() {
 
 #[tokio::test]
 #[ignore = "slow"]
-async fn a_trigger_that_the_verdict_accepts_follows_to_the_new_days() {
+async fn a_trigger_that_the_health_check_accepts_follows_to_the_new_partitions() {
     let scenario = table_with_a_message().await;
     let trigger = "create function stamp() returns trigger language plpgsql as
             'begin new.done_at := now(); return new; end';

@@ -157,7 +157,7 @@ fn check_locks(log: &str) {
     eprintln!("the longest logged wait for a lock was {waited} ms");
     assert!(waited < 1_000.0, "an insert waited {waited} ms");
     assert!(log.contains("verifying table \"inbox"), "no scan is logged");
-    // Only the first day of the inbox is created in the switch, and it is empty.
+    // Only the first partition of the inbox is created in the switch, and it is empty.
     for after in log.split("verifying table \"inbox").skip(1) {
         let statement = after.split("DEBUG:").next().unwrap();
         let is_locked = statement.contains("in access exclusive mode;");

@@ -272,7 +272,7 @@ async fn an_unfinished_undo_is_a_warning_survives_midnight_and_can_be_cancelled(
     }
 }
 
-/// An inbox with a row in each of two days. Its next run would remove the first day.
+/// An inbox with a row in each of two partitions. Its next run would remove the first partition.
 async fn inbox_with_an_expired_row() -> Scenario {
     let scenario = Scenario::inbox_with(&["--retention=1d", "--removal-delay=0s"]).await;
     scenario.live_days(1).await;
@@ -299,7 +299,7 @@ async fn the_repair_before_an_undo_removes_nothing_that_the_configuration_keeps(
 #[ignore = "slow"]
 async fn cancelling_an_undo_removes_nothing_that_the_configuration_keeps_and_stores_no_setting() {
     let scenario = inbox_with_an_expired_row().await;
-    // The undo then moves the first day's row, and fails.
+    // The undo then moves the first partition's row, and fails.
     let more_rows = "insert into inbox (message_id, topic)
         select gen_random_uuid(), 'test' from generate_series(1, 1000)";
     scenario.app.execute(more_rows).await;
@@ -382,7 +382,7 @@ async fn a_publication_follows_the_table_in_both_directions() {
 
 #[tokio::test]
 #[ignore = "slow"]
-async fn an_undo_does_not_read_the_old_rows_while_no_other_day_has_any() {
+async fn an_undo_does_not_read_the_old_rows_while_no_other_partition_has_any() {
     let scenario = table_with_a_message().await;
     let rows_read = async |table: &str| -> i64 {
         scenario.admin.wait_for_statistics_of_inboxd().await;

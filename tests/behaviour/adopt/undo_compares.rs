@@ -76,7 +76,7 @@ async fn a_check_that_is_not_valid_is_refused_beforehand_only_if_it_would_stop_a
     assert_eq!(scenario.deliver(2).await, Ok(1));
     let check = "alter table inbox add constraint new check (topic <> 'test') not valid";
     scenario.app.execute(check).await;
-    // The day that becomes the table is created after the check, so its copy is valid.
+    // The partition that becomes the table is created after the check, so its copy is valid.
     scenario.skip_days(2);
     let run = scenario.inboxd(&["run", "--json"]).run().await;
     assert!(run.done("create").contains(&"inbox_2027_03_09".into()));

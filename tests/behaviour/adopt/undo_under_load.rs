@@ -56,8 +56,8 @@ async fn undo_under_load(retention: &str, empty_days: i64) {
         .ok(&["adopt", "--yes", retention, "--removal-delay=0s"])
         .await;
     scenario.live_days(empty_days).await;
-    for day in 0..7 {
-        let (first, end) = (rows / 7 * day, rows / 7 * (day + 1));
+    for day_number in 0..7 {
+        let (first, end) = (rows / 7 * day_number, rows / 7 * (day_number + 1));
         for start in (first..end).step_by(20_000) {
             let numbers = format!(
                 "generate_series({start}, {}) as n",
@@ -90,7 +90,7 @@ async fn undo_under_load(retention: &str, empty_days: i64) {
     scenario.ok(&["adopt", "--yes"]).await;
     stop.cancel();
     let updates = worker.await.unwrap();
-    traffic.assert_exact(app).await;
+    traffic.assert_processed_once(app).await;
 
     let counts = "select count(*) = count(distinct message_id)
         and count(*) = (select count(*) from work) from inbox";

@@ -35,7 +35,7 @@ async fn replay(session: &mut PgConnection, lookup: &'static str, batch: Range<u
 }
 
 /// Stores the messages up to 100, and replays those up to 400 at the end of the next day.
-async fn assert_replay_is_exact(scenario: &Scenario, lookup: &'static str) {
+async fn assert_replay_processes_once(scenario: &Scenario, lookup: &'static str) {
     let mut second = scenario.app.connect().await;
     let mut processed = replay(&mut second, lookup, 0..100).await;
     let places = format!(
@@ -71,7 +71,7 @@ async fn assert_replay_is_exact(scenario: &Scenario, lookup: &'static str) {
 async fn a_planned_replay_processes_each_message_once_and_moves_no_stored_row() {
     let scenario = Scenario::empty().await;
     scenario.ok(&["init"]).await;
-    assert_replay_is_exact(&scenario, statements("Planned replays")[0]).await;
+    assert_replay_processes_once(&scenario, statements("Planned replays")[0]).await;
 }
 
 #[tokio::test]
@@ -90,5 +90,5 @@ async fn a_planned_replay_skips_no_message_that_shares_only_a_part_of_its_key() 
         &ids(150..350),
     )
     .await;
-    assert_replay_is_exact(&scenario, statements("Planned replays")[1]).await;
+    assert_replay_processes_once(&scenario, statements("Planned replays")[1]).await;
 }

@@ -10,7 +10,7 @@ const AS_REPLICA: &str = "set session_replication_role = replica";
 const BYPASSED: &str =
     "inbox: rows have bypassed the guard trigger, for example in a restore or bulk load";
 
-/// An inbox with the messages 1 to 20 in a closed day.
+/// An inbox with the messages 1 to 20 in a closed partition.
 async fn closed_yesterday() -> Scenario {
     let scenario = Scenario::inbox().await;
     let messages: Vec<String> = (2..=20).map(insert).collect();

@@ -29,7 +29,7 @@ async fn insert_plainly(scenario: &Scenario, number: u32) -> Result<u64, String>
 }
 
 #[tokio::test]
-async fn a_duplicate_conflicts_as_with_a_primary_key_before_and_after_its_day_is_closed() {
+async fn a_duplicate_conflicts_as_with_a_primary_key_before_and_after_its_partition_is_closed() {
     let scenario = two_days().await;
     for new in 3..6 {
         for old in [1, 2] {
@@ -56,7 +56,7 @@ async fn old_filters_are_dropped_and_the_planner_knows_the_current_one() {
 }
 
 #[tokio::test]
-async fn a_message_is_found_in_a_later_day_into_which_a_wrong_clock_put_it() {
+async fn a_message_is_found_in_a_later_partition_into_which_a_wrong_clock_put_it() {
     let scenario = closed_yesterday().await;
     scenario.skip_days(3);
     assert_eq!(scenario.deliver(3).await, Ok(1));
@@ -99,7 +99,7 @@ async fn an_error_shows_the_stored_row_only_to_a_role_that_may_read_it() {
             .unwrap_err()
     };
 
-    // The row is in an open day first, and then in a closed one.
+    // The row is in an open partition first, and then in a closed one.
     scenario.skip_days(1);
     for (check, code) in [
         ("topic = 'test'", "23514"),
@@ -131,7 +131,7 @@ async fn an_error_shows_the_stored_row_only_to_a_role_that_may_read_it() {
 
 #[tokio::test]
 #[ignore = "slow"]
-async fn a_day_is_closed_only_after_prepared_transactions_have_ended() {
+async fn a_partition_is_closed_only_after_prepared_transactions_have_ended() {
     let scenario = Scenario::on(Server::start(&[("max_prepared_transactions", "2")])).await;
     scenario.ok(&["init"]).await;
     let id = message_id(1);

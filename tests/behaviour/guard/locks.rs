@@ -66,7 +66,7 @@ async fn different_keys_have_different_locks_and_the_same_key_has_one() {
 
 #[tokio::test]
 #[ignore = "slow"]
-async fn a_rewrite_that_hides_a_closed_day_raises_40001() {
+async fn a_rewrite_that_hides_a_closed_partition_raises_40001() {
     let partitioned = "create table inbox (message_id uuid, topic text, at date default now())
         partition by range (at); create table old partition of inbox default";
     for is_adopted in [false, true] {
@@ -104,14 +104,14 @@ async fn a_rewrite_that_hides_a_closed_day_raises_40001() {
 #[tokio::test]
 #[ignore = "slow"]
 async fn finalizing_a_detach_does_not_keep_an_older_transaction_waiting() {
-    let scenario = Scenario::first_day_due().await;
+    let scenario = Scenario::first_partition_due().await;
     let older = "set transaction isolation level repeatable read; select";
     let mut older = scenario.open_transaction(older).await;
     let reader = scenario.open_transaction("table inbox").await;
     assert_eq!(scenario.run().await.done("detach"), [""; 0]);
     commit(reader).await;
 
-    // It still sees the day, so it waits for the lock of the finalize, which waits for it.
+    // It still sees the partition, so it waits for the lock of the finalize, which waits for it.
     let run = tokio::spawn(scenario.inboxd(&["run", "--json"]).run());
     while !run.is_finished() {
         let read =

@@ -1,5 +1,5 @@
 //! Every message is processed once, however its deliveries fall around midnight and the closing of
-//! a day.
+//! a partition.
 
 use std::collections::VecDeque;
 use std::sync::{Arc, Mutex};
@@ -18,7 +18,7 @@ use crate::support::{Database, Server, eventually, inboxd, seed};
 
 const MESSAGES: usize = 3_000;
 const CONSUMERS: u64 = 8;
-/// Handlers that stay open over midnight and over the closing of the day.
+/// Handlers that stay open over midnight and over the closing of the partition.
 const LONG_HANDLERS: usize = 20;
 
 const NIGHTS: usize = 4;
@@ -94,7 +94,7 @@ async fn messages_delivered_three_times_across_midnight_are_processed_once() {
     assert_eq!(database.value::<i64>(rows).await, count);
 }
 
-/// Consumers work through the queue while midnight passes and a run closes the day.
+/// Consumers work through the queue while midnight passes and a run closes the partition.
 async fn night(
     server: &Server,
     database: &Database,

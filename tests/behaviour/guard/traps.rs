@@ -16,7 +16,7 @@ async fn finish(mut transaction: PgConnection, sql: &str) -> Result<u64, String>
 }
 
 #[tokio::test]
-async fn a_row_that_the_snapshot_cannot_see_raises_40001_in_an_open_and_in_a_closed_day() {
+async fn a_row_that_the_snapshot_cannot_see_raises_40001_in_an_open_and_in_a_closed_partition() {
     let scenario = Scenario::inbox().await;
     let [before_closing, after_closing, new] = [
         snapshot(&scenario).await,
@@ -35,7 +35,7 @@ async fn a_row_that_the_snapshot_cannot_see_raises_40001_in_an_open_and_in_a_clo
 }
 
 #[tokio::test]
-async fn a_visible_row_in_the_own_day_may_have_moved_since() {
+async fn a_visible_row_in_the_own_partition_may_have_moved_since() {
     let scenario = Scenario::inbox().await;
     let old = snapshot(&scenario).await;
     scenario.skip_days(1);
@@ -86,7 +86,7 @@ async fn a_setting_alone_does_not_switch_the_guard_off() {
 
 #[tokio::test]
 #[ignore = "slow"]
-async fn a_day_is_not_opened_while_a_statement_runs_that_may_not_know_it() {
+async fn a_partition_is_not_opened_while_a_statement_runs_that_may_not_know_it() {
     let scenario = Scenario::inbox_with(&["--ahead=1"]).await;
     let writer = scenario.open_transaction(&insert(2)).await;
     let last_day = "select pg_get_function_sqlbody('inbox_day'::regproc) ~ '03-06'";
@@ -108,7 +108,7 @@ async fn a_day_is_not_opened_while_a_statement_runs_that_may_not_know_it() {
 }
 
 #[tokio::test]
-async fn a_new_message_on_the_slow_path_locks_no_closed_day() {
+async fn a_new_message_on_the_slow_path_locks_no_closed_partition() {
     let scenario = Scenario::inbox().await;
     scenario.live_days(2).await;
     scenario.skip_days(1);
@@ -209,7 +209,7 @@ async fn a_key_is_recognised_after_a_change_of_its_type() {
 }
 
 #[tokio::test]
-async fn a_check_of_one_day_does_not_hide_an_invisible_row_from_the_trial_insert() {
+async fn a_check_of_one_partition_does_not_hide_an_invisible_row_from_the_trial_insert() {
     let scenario = Scenario::inbox().await;
     scenario
         .app
@@ -225,7 +225,7 @@ async fn a_check_of_one_day_does_not_hide_an_invisible_row_from_the_trial_insert
 }
 
 #[tokio::test]
-async fn a_day_that_trial_inserts_do_not_know_takes_no_row() {
+async fn a_partition_that_trial_inserts_do_not_know_takes_no_row() {
     let scenario = Scenario::inbox().await;
     let insert = "create table own partition of inbox for values from ('2030-01-01') to (maxvalue);
                   insert into inbox values (gen_random_uuid(), '', null, '2030-01-01')";

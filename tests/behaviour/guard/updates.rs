@@ -60,7 +60,7 @@ async fn a_statement_by_ctid_alone_is_refused_however_it_is_sent() {
 }
 
 #[tokio::test]
-async fn a_statement_that_only_mentions_ctid_or_stays_within_a_day_works() {
+async fn a_statement_that_only_mentions_ctid_or_stays_within_a_partition_works() {
     let scenario = two_days(&[]).await;
     let duplicates = format!(
         "insert into inbox values ('{}', 'update inbox by ctid'), ('{}', '')

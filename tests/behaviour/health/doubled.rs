@@ -1,4 +1,5 @@
-//! After an exposure, the doubled messages are counted, and reported until they are acknowledged.
+//! After a deduplication gap, the doubled messages are counted, and reported until they are
+//! acknowledged.
 
 use std::ops::Range;
 
@@ -56,13 +57,13 @@ async fn a_quick_repair_does_not_hide_doubled_messages_from_webhook_and_metrics(
     let scenario = with_messages_of_yesterday().await;
     let mut receiver = Receiver::start().await;
     let service = scenario.inboxd(&["serve"]).config(&receiver.config).start();
-    service.wait_for_verdict("healthy").await;
+    service.wait_for_status("healthy").await;
 
     deliver_unguarded(&scenario, 1..101).await;
     let problem = receiver.problem_of_kind("doubled_messages").await;
     assert_eq!(problem["title"], "inbox: 100 messages were accepted twice");
     assert_eq!(count_listed(&scenario, &problem).await, 100);
-    service.wait_for_verdict("warning").await;
+    service.wait_for_status("warning").await;
     let metrics = service.send("GET", "/metrics").await.text().await.unwrap();
     let series = r#"inboxd_doubled_messages{inbox="public.inbox"} 100"#;
     assert!(metrics.contains(series), "{metrics}");
@@ -71,7 +72,7 @@ async fn a_quick_repair_does_not_hide_doubled_messages_from_webhook_and_metrics(
         .request("POST", "/v1/inboxes/inbox/doubled/acknowledge")
         .json(&json!({ "reason": "refunded" }));
     assert_eq!(acknowledge.send().await.unwrap().status(), 204);
-    let status = service.wait_for_verdict("healthy").await;
+    let status = service.wait_for_status("healthy").await;
     assert_eq!(status["inboxes"][0]["doubled_messages"], 0);
     let rows: i64 = scenario.app.value("select count(*) from inbox").await;
     assert_eq!(rows, 200);
@@ -79,7 +80,7 @@ async fn a_quick_repair_does_not_hide_doubled_messages_from_webhook_and_metrics(
 
 #[tokio::test]
 #[ignore = "slow"]
-async fn an_exposure_that_only_the_health_check_has_seen_is_counted() {
+async fn a_gap_that_only_the_health_check_has_seen_is_counted() {
     let scenario = with_messages_of_yesterday().await;
     let service = scenario.serve().await;
     // The lock of src/service/postgres/advisory_locks.rs, which a long run would hold.
@@ -89,7 +90,7 @@ async fn an_exposure_that_only_the_health_check_has_seen_is_counted() {
     let disable = "alter table inbox disable trigger inboxd_guard";
     scenario.app.execute(disable).await;
     assert_eq!(scenario.deliver(1).await, Ok(1));
-    service.wait_for_verdict("failing").await;
+    service.wait_for_status("failing").await;
     let enable = "alter table inbox enable always trigger inboxd_guard";
     scenario.app.execute(enable).await;
     commit(other_run).await;
@@ -102,7 +103,7 @@ async fn an_exposure_that_only_the_health_check_has_seen_is_counted() {
 }
 
 #[tokio::test]
-async fn the_warning_lasts_until_it_is_acknowledged_and_a_later_exposure_counts_afresh() {
+async fn the_warning_lasts_until_it_is_acknowledged_and_a_later_gap_counts_afresh() {
     let scenario = with_messages_of_yesterday().await;
     deliver_unguarded(&scenario, 100..103).await;
     for _ in 0..2 {
@@ -133,7 +134,7 @@ async fn the_warning_lasts_until_it_is_acknowledged_and_a_later_exposure_counts_
 }
 
 #[tokio::test]
-async fn an_exposure_that_doubled_nothing_ends_healthy_and_the_history_says_so() {
+async fn a_gap_that_doubled_nothing_ends_healthy_and_the_history_says_so() {
     let scenario = with_messages_of_yesterday().await;
     deliver_unguarded(&scenario, 101..110).await;
     scenario.run().await;
@@ -146,7 +147,7 @@ async fn an_exposure_that_doubled_nothing_ends_healthy_and_the_history_says_so()
 }
 
 #[tokio::test]
-async fn duplicates_of_a_detached_day_are_counted_once_it_is_attached_again() {
+async fn duplicates_of_a_detached_partition_are_counted_once_it_is_attached_again() {
     let scenario = with_messages_of_yesterday().await;
     let detach = format!("alter table inbox detach partition {FIRST_PARTITION}");
     scenario.app.execute(&detach).await;
@@ -200,7 +201,7 @@ async fn messages_are_counted_even_if_the_filter_cannot_be_built() {
 }
 
 #[tokio::test]
-async fn an_exposure_is_not_repaired_before_its_count_is_stored_as_due() {
+async fn a_gap_is_not_repaired_before_its_count_is_stored_as_due() {
     let scenario = with_messages_of_yesterday().await;
     let fail = "create function fail() returns trigger language plpgsql
             as $$ begin raise disk_full; end $$;

@@ -13,7 +13,7 @@ async fn only_event(scenario: &Scenario, kind: &str) -> Value {
 }
 
 /// The time in which messages may have been processed twice.
-async fn exposure(scenario: &Scenario) -> [DateTime<Utc>; 2] {
+async fn gap(scenario: &Scenario) -> [DateTime<Utc>; 2] {
     let event = only_event(scenario, "exposure").await;
     let (_, times) = event["description"]
         .as_str()
@@ -40,7 +40,7 @@ async fn a_run_records_its_repair_and_the_time_since_the_last_run() {
         repair["description"],
         "Repaired inbox: the guard trigger that detects duplicates is missing or disabled"
     );
-    let [from, to] = exposure(&scenario).await;
+    let [from, to] = gap(&scenario).await;
     assert!(
         broken_at - TimeDelta::hours(1) < from && from <= broken_at,
         "{from}"
@@ -59,7 +59,7 @@ async fn a_service_knows_the_time_in_doubt_to_one_check() {
     scenario
         .wait_for("select from inboxd.events where kind = 'exposure'")
         .await;
-    assert!(exposure(&scenario).await[0] > later - TimeDelta::seconds(1));
+    assert!(gap(&scenario).await[0] > later - TimeDelta::seconds(1));
 }
 
 #[tokio::test]
@@ -69,7 +69,7 @@ async fn two_replicas_record_a_problem_once_and_each_logs_every_event_once() {
     let services = [scenario.serve().await, scenario.serve().await];
     scenario.app.execute("truncate inbox").await;
     for service in &services {
-        service.wait_for_verdict("failing").await;
+        service.wait_for_status("failing").await;
     }
     scenario
         .wait_for("select from inboxd.problems where key ~ '^exposure'")
@@ -77,7 +77,7 @@ async fn two_replicas_record_a_problem_once_and_each_logs_every_event_once() {
     let acknowledge = scenario.inboxd(&["acknowledge", "2027-03-01", "--reason=only\ntests"]);
     acknowledge.env("SUDO_USER", "ada").run().await.success();
     for service in &services {
-        service.wait_for_verdict("healthy").await;
+        service.wait_for_status("healthy").await;
         let has_all = async || Some(service.log()).filter(|log| log.contains("exposure"));
         let log = eventually("the last event is logged", has_all).await;
         let lines = log
@@ -120,10 +120,10 @@ async fn an_outage_of_the_database_is_recorded_afterwards() {
     let scenario = Scenario::inbox().await;
     let service = scenario.serve().await;
     scenario.server.stop();
-    service.wait_for_verdict("failing").await;
+    service.wait_for_status("failing").await;
     scenario.server.clock.step(TimeDelta::minutes(150));
     scenario.server.resume();
-    service.wait_for_verdict("healthy").await;
+    service.wait_for_status("healthy").await;
     let ended = only_event(&scenario, "problem_ended").await;
     assert_eq!(
         ended["description"],

@@ -11,7 +11,7 @@ async fn first_problem(scenario: &Scenario) -> Value {
     scenario.inboxd(&["status", "--json"]).run().await.json()["problems"][0].take()
 }
 
-/// Leaves the first day halfway through a concurrent detach.
+/// Leaves the first partition halfway through a concurrent detach.
 async fn interrupt_detach(scenario: &Scenario) {
     let reader = scenario.open_transaction("table inbox").await;
     let detach = format!(
@@ -22,7 +22,7 @@ async fn interrupt_detach(scenario: &Scenario) {
 }
 
 #[tokio::test]
-async fn an_interrupted_detach_of_a_retained_day_is_failing_until_a_run() {
+async fn an_interrupted_detach_of_a_retained_partition_is_failing_until_a_run() {
     let scenario = Scenario::inbox().await;
     scenario.live_days(1).await;
     interrupt_detach(&scenario).await;
@@ -32,7 +32,7 @@ async fn an_interrupted_detach_of_a_retained_day_is_failing_until_a_run() {
 }
 
 #[tokio::test]
-async fn a_dropped_day_is_back_after_a_restore_from_a_backup() {
+async fn a_dropped_partition_is_back_after_a_restore_from_a_backup() {
     let scenario = Scenario::inbox().await;
     scenario.live_days(1).await;
     let backup = scenario
@@ -50,7 +50,7 @@ async fn a_dropped_day_is_back_after_a_restore_from_a_backup() {
 }
 
 #[tokio::test]
-async fn a_truncated_day_of_any_inbox_is_failing_until_it_expires() {
+async fn a_truncated_partition_of_any_inbox_is_failing_until_it_expires() {
     let scenario = Scenario::inbox_with(&["--partition-by=message_id", "--removal-delay=0s"]).await;
     scenario.app.execute("truncate inbox").await;
     assert_eq!(
@@ -63,7 +63,7 @@ async fn a_truncated_day_of_any_inbox_is_failing_until_it_expires() {
 }
 
 #[tokio::test]
-async fn rows_that_entered_a_closed_day_past_a_disabled_guard_are_known_after_init() {
+async fn rows_that_entered_a_closed_partition_past_a_disabled_guard_are_known_after_init() {
     let scenario = Scenario::inbox().await;
     scenario.live_days(1).await;
     let load = format!(
@@ -77,7 +77,7 @@ async fn rows_that_entered_a_closed_day_past_a_disabled_guard_are_known_after_in
 }
 
 #[tokio::test]
-async fn a_run_gives_a_day_its_key_again() {
+async fn a_run_gives_a_partition_its_key_again() {
     let scenario = Scenario::inbox().await;
     let drop = format!("alter table {FIRST_PARTITION} drop constraint {FIRST_PARTITION}_pkey");
     scenario.app.execute(&drop).await;
@@ -113,7 +113,7 @@ async fn a_repair_that_cannot_get_its_lock_lets_inserts_pass_and_names_the_sessi
 }
 
 #[tokio::test]
-async fn a_lock_on_one_day_is_failing_also_for_a_superuser() {
+async fn a_lock_on_one_partition_is_failing_also_for_a_superuser() {
     let scenario = Scenario::inbox().await;
     let index = format!("set application_name = dba; create index on {FIRST_PARTITION} (topic)");
     let _open = scenario.open_transaction(&index).await;
@@ -131,7 +131,7 @@ async fn a_lock_on_one_day_is_failing_also_for_a_superuser() {
 #[tokio::test]
 #[ignore = "slow"]
 async fn an_old_snapshot_that_blocks_a_removal_is_named_and_consumers_are_not() {
-    let scenario = Scenario::first_day_due().await;
+    let scenario = Scenario::first_partition_due().await;
     interrupt_detach(&scenario).await;
     let report = "set transaction isolation level repeatable read;
                   set application_name = report; select 1";

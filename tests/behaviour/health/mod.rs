@@ -1,4 +1,4 @@
-//! The verdict, its remedies, the history and the numbers.
+//! The health status, its remedies, the history and the numbers.
 
 mod doubled;
 mod history;
@@ -7,6 +7,6 @@ mod numbers;
 mod sabotage;
 mod slow_inserts;
 mod stalls;
+mod status;
 mod test_inserts;
-mod verdict;
 pub(crate) mod webhook;

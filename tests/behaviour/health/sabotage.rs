@@ -1,5 +1,5 @@
 //! Changes by hand, judged by a real consumer. Whenever it gets a wrong answer or an error, the
-//! verdict is failing, and the remedy works as it is printed.
+//! health status is failing, and the remedy works as it is printed.
 //!
 //! The changes are in `sabotage/*.sql`, one in each paragraph. `{today}` and `{yesterday}` are
 //! partitions. A change whose remedy is not a command is followed by `-- undo:` and a statement.
@@ -37,9 +37,9 @@ async fn original() -> Scenario {
     scenario
         .ok(&["init", "--consumer-roles=consumers", "--ahead=1"])
         .await;
-    for day in 1..=3 {
-        scenario.live_days((day > 1).into()).await;
-        let messages = Vec::from_iter((day * 10..day * 10 + 10).map(insert));
+    for day_number in 1..=3 {
+        scenario.live_days((day_number > 1).into()).await;
+        let messages = Vec::from_iter((day_number * 10..day_number * 10 + 10).map(insert));
         scenario.app.execute(&messages.join(";")).await;
     }
     scenario.app.pool.close().await;
@@ -87,8 +87,12 @@ impl<'a> Victim<'a> {
         self.rounds += 1;
         let stored = [3, 2, 1]
             .into_iter()
-            .filter(|day| !self.acknowledged.contains(&format!("2027-03-0{day}")))
-            .map(|day| (day * 10, 0));
+            .filter(|day_number| {
+                !self
+                    .acknowledged
+                    .contains(&format!("2027-03-0{day_number}"))
+            })
+            .map(|day_number| (day_number * 10, 0));
         let consumer = self.database.as_role("worker");
         let mut session = consumer
             .options
@@ -247,8 +251,8 @@ async fn harm_to_the_parent_is_failing_until_it_is_repaired_or_remedied() {
 
 #[tokio::test]
 #[ignore = "slow"]
-async fn harm_to_one_day_is_failing_until_it_is_repaired_or_remedied() {
-    try_harmful(include_str!("sabotage/day.sql")).await;
+async fn harm_to_one_partition_is_failing_until_it_is_repaired_or_remedied() {
+    try_harmful(include_str!("sabotage/partition.sql")).await;
 }
 
 #[tokio::test]

@@ -1,4 +1,4 @@
-//! The verdict watches outcomes: consumers that wait while nothing commits are a failure.
+//! The health check watches outcomes: consumers that wait while nothing commits are a failure.
 
 use std::time::{Duration, Instant};
 
@@ -47,7 +47,7 @@ async fn commits_that_wait_for_a_standby_are_failing_with_or_without_traffic() {
     assert_eq!(scenario.problems().await, [""; 0]);
 
     standby.crash();
-    service.wait_for_verdict("failing").await;
+    service.wait_for_status("failing").await;
     let consumer = spawn(&worker, insert(2));
     scenario
         .wait_for(
@@ -76,7 +76,7 @@ async fn commits_that_wait_for_a_standby_are_failing_with_or_without_traffic() {
 
     require_standby(&scenario, "*").await;
     assert_eq!(consumer.await.unwrap(), Ok(1));
-    service.wait_for_verdict("healthy").await;
+    service.wait_for_status("healthy").await;
 }
 
 #[tokio::test]
@@ -194,5 +194,5 @@ async fn the_service_adds_up_the_waits_of_a_consumer_that_retries_behind_one_tra
     assert_eq!(began[0]["description"], STALLED);
 
     commit(stuck).await;
-    service.wait_for_verdict("healthy").await;
+    service.wait_for_status("healthy").await;
 }

@@ -60,7 +60,7 @@ async fn a_full_disk_is_failing_after_a_minute_although_a_small_row_would_still_
         scenario.admin.psql(&script).await.unwrap();
     }
     let service = scenario.serve().await;
-    service.wait_for_verdict("healthy").await;
+    service.wait_for_status("healthy").await;
 
     match &disk {
         Some(disk) => drop(std::fs::write(disk.0.join("filler"), vec![0; 5_000_000])),
@@ -73,7 +73,7 @@ async fn a_full_disk_is_failing_after_a_minute_although_a_small_row_would_still_
     assert_eq!(result, Err("53100".into()));
 
     scenario.server.clock.step(TimeDelta::minutes(1));
-    let status = service.wait_for_verdict("failing").await;
+    let status = service.wait_for_status("failing").await;
     let problem = &status["problems"][0];
     assert_eq!(problem["title"], "inbox: the disk is full");
     assert!(problem["remedy"].as_str().unwrap().contains("Free space"));
@@ -83,7 +83,7 @@ async fn a_full_disk_is_failing_after_a_minute_although_a_small_row_would_still_
         Some(disk) => std::fs::remove_file(disk.0.join("filler")).unwrap(),
         None => scenario.app.execute("delete from full_disk").await,
     }
-    service.wait_for_verdict("healthy").await;
+    service.wait_for_status("healthy").await;
 }
 
 #[tokio::test]
@@ -95,13 +95,13 @@ async fn the_test_insert_is_repeated_when_messages_stop_and_after_ten_minutes_wi
     let clock = &scenario.server.clock;
 
     for (messages, minutes) in [(insert(2), 1), (String::new(), 10)] {
-        service.wait_for_verdict("healthy").await;
+        service.wait_for_status("healthy").await;
         // The session ends at once, so that the server counts its message without a delay.
         let fault = format!("{messages}; insert into full_disk select");
         attempt(&scenario.app, &fault).await.unwrap();
         scenario.admin.wait_for_statistics().await;
         clock.step(TimeDelta::minutes(minutes));
-        service.wait_for_verdict("failing").await;
+        service.wait_for_status("failing").await;
         scenario.app.execute("delete from full_disk").await;
     }
 }
@@ -209,14 +209,14 @@ async fn a_test_insert_that_fails_is_only_a_warning_while_messages_are_committed
             .contains("app.user")
     );
 
-    traffic.assert_exact(&scenario.app).await;
+    traffic.assert_processed_once(&scenario.app).await;
     let ended = "select from pg_stat_activity having every(application_name <> 'consumer')";
     scenario.wait_for(ended).await;
     scenario.admin.wait_for_statistics().await;
     let stopped_at = scenario.server.clock.now();
     service.status_after("/observed_at", stopped_at).await;
     scenario.server.clock.step(TimeDelta::minutes(1));
-    let status = service.wait_for_verdict("failing").await;
+    let status = service.wait_for_status("failing").await;
     assert_eq!(status["problems"][0]["title"], "inbox: inserts fail");
 }
 

@@ -1,11 +1,11 @@
-//! The webhook gets each change of the verdict once.
+//! The webhook gets each change of the health status once.
 
 use serde_json::Value;
 use tokio::sync::mpsc;
 
 use crate::support::{PATIENCE, Service, scenario::Scenario};
 
-/// It concerns only tomorrow, so a test insert at that moment adds no verdict of its own.
+/// It concerns only tomorrow, so a test insert at that moment causes no post of its own.
 const BREAK: &str = "create unique index mine on inbox_2027_03_02 (topic)";
 const CURE: &str = "drop index mine";
 
@@ -33,13 +33,14 @@ impl Receiver {
         scenario.inboxd(&["serve"]).config(&self.config).start()
     }
 
-    /// The next message is this verdict. All services then have it, and have had time to post it.
-    pub(crate) async fn expect(&mut self, verdict: &str, services: &[Service]) -> Value {
+    /// The next message is this health status. All services then have it, and have had time to post
+    /// it.
+    pub(crate) async fn expect(&mut self, status: &str, services: &[Service]) -> Value {
         let message = tokio::time::timeout(PATIENCE, self.messages.recv()).await;
         let message = message.unwrap().unwrap();
-        assert_eq!(message["status"], verdict, "{message}");
+        assert_eq!(message["status"], status, "{message}");
         for service in services {
-            service.wait_for_verdict(verdict).await;
+            service.wait_for_status(status).await;
         }
         message
     }
@@ -58,8 +59,8 @@ impl Receiver {
     }
 }
 
-async fn wait_until_stored(scenario: &Scenario, verdict: &str) {
-    let stored = format!("select from inboxd.webhooks where verdict ^@ '{verdict}'");
+async fn wait_until_stored(scenario: &Scenario, status: &str) {
+    let stored = format!("select from inboxd.webhooks where verdict ^@ '{status}'");
     scenario.wait_for(&stored).await;
 }
 

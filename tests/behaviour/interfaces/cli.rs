@@ -21,7 +21,7 @@ async fn inbox() -> Database {
 }
 
 /// Removes the partition of a day, counted from today, as nobody should.
-async fn drop_day(database: &Database, days_ahead: i64) {
+async fn drop_partition(database: &Database, days_ahead: i64) {
     let name = database.partition_name(days_ahead).await;
     database.execute(&format!("drop table {name}")).await;
 }
@@ -53,7 +53,7 @@ async fn init_prints_an_insert_that_works_once() {
 #[tokio::test]
 #[ignore = "slow"]
 async fn the_exit_code_of_run_is_about_today_and_tomorrow_and_not_about_steps() {
-    let scenario = Scenario::first_day_due().await;
+    let scenario = Scenario::first_partition_due().await;
     scenario
         .app
         .execute(&format!("create view dependent as table {FIRST_PARTITION}"))
@@ -64,7 +64,7 @@ async fn the_exit_code_of_run_is_about_today_and_tomorrow_and_not_about_steps() 
         "{output:?}"
     );
 
-    drop_day(&scenario.app, 1).await;
+    drop_partition(&scenario.app, 1).await;
     scenario.ok(&["pause", "--for", "1h"]).await;
     assert_eq!(
         scenario.inboxd(&["run"]).run().await.code,
@@ -90,16 +90,16 @@ async fn a_run_on_an_empty_database_points_to_init() {
 }
 
 #[tokio::test]
-async fn the_exit_code_of_status_is_the_verdict() {
+async fn the_exit_code_of_status_shows_the_health() {
     let database = inbox().await;
     let status = run(&database, &["status"]).await.success();
     assert!(
         status.stdout.contains("public.inbox  healthy"),
         "{status:?}"
     );
-    drop_day(&database, 2).await;
+    drop_partition(&database, 2).await;
     assert_eq!(run(&database, &["status"]).await.code, Some(1));
-    drop_day(&database, 0).await;
+    drop_partition(&database, 0).await;
     let failing = run(&database, &["status", "--json"]).await;
     assert_eq!(
         (failing.code, &failing.json()["status"]),
@@ -113,7 +113,7 @@ async fn the_exit_code_of_status_is_the_verdict() {
 }
 
 #[tokio::test]
-async fn operators_can_hold_a_day_pause_and_forget_a_message() {
+async fn operators_can_hold_a_partition_pause_and_forget_a_message() {
     let database = inbox().await;
     let today: String = database
         .value("select (now() at time zone 'UTC')::date::text")
@@ -179,8 +179,8 @@ async fn wrong_input_is_refused_with_the_remedy() {
         .run()
         .await
         .success();
-    let day = ["hold", "2026-12-21"];
-    inboxd(&database, &day)
+    let hold = ["hold", "2026-12-21"];
+    inboxd(&database, &hold)
         .config(two)
         .run()
         .await
@@ -233,7 +233,7 @@ async fn a_service_works_and_stops_although_its_log_cannot_be_written() {
     scenario.skip_days(2);
     let full_disk = std::fs::File::create("/dev/full").unwrap();
     let mut service = scenario.inboxd(&["serve"]).start_with_log(full_disk);
-    service.wait_for_verdict("healthy").await;
+    service.wait_for_status("healthy").await;
     service.signal("TERM");
     assert!(service.ended().await.success());
 }
@@ -265,7 +265,7 @@ async fn a_message_is_found_by_its_own_key_in_all_inboxes() {
         .await;
 
     let service = scenario.inboxd(&["serve"]).start();
-    service.wait_for_verdict("healthy").await;
+    service.wait_for_status("healthy").await;
     let found = service.send("GET", "/v1/messages?key=a%2Fb&key=7").await;
     let found: serde_json::Value = found.json().await.unwrap();
     assert_eq!(

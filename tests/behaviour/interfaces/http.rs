@@ -35,7 +35,7 @@ async fn put(service: &Service, path: &str, body: Value, status: u16) {
 }
 
 #[tokio::test]
-async fn a_day_on_hold_is_shown_at_once_and_until_its_release() {
+async fn a_partition_on_hold_is_shown_at_once_and_until_its_release() {
     let (database, service) = serve_new_inbox("").await;
     let day: String = database
         .value("select to_char(now() at time zone 'UTC', 'YYYY-MM-DD')")

@@ -141,7 +141,7 @@ async fn a_token_in_the_place_of_its_source_is_not_shown() {
 }
 
 #[tokio::test]
-async fn status_ends_with_3_if_it_has_no_verdict() {
+async fn status_ends_with_3_if_the_health_is_unknown() {
     let database = database().await;
     let status = || inboxd(&database, &["status"]);
     status().config("[inbox]").run().await.fails(3, "[[inbox]]");

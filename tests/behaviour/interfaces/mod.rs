@@ -1,7 +1,7 @@
-//! The command line, the configuration, the HTTP API and the page.
+//! The command line, the configuration, the HTTP API and the web UI.
 
 mod cli;
 mod first_hour;
 mod http;
 mod input;
-mod page;
+mod web_ui;

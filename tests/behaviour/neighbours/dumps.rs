@@ -21,7 +21,7 @@ async fn deliver(database: &Database, messages: &[Uuid]) -> usize {
         .len()
 }
 
-/// Everything goes on: duplicates of any day are recognised, and days come and go.
+/// Everything goes on: duplicates of any day are recognised, and partitions come and go.
 #[tokio::test]
 #[ignore = "slow"]
 async fn a_dump_goes_on_in_another_database_with_another_owner() {

@@ -1,4 +1,5 @@
-//! Foreign keys to and from an inbox hold up neither other days nor the users of the other table.
+//! Foreign keys to and from an inbox hold up neither other partitions nor the users of the other
+//! table.
 
 use crate::support::scenario::{FIRST_PARTITION, Scenario, commit, message_id};
 
@@ -7,7 +8,7 @@ const BY_ID: &str = "[[inbox]]\npartition_by = 'message_id'\nremoval_delay = '0s
 #[tokio::test]
 #[ignore = "slow"]
 async fn a_foreign_key_of_the_inbox_does_not_hold_up_the_referenced_table() {
-    let scenario = Scenario::first_day_due().await;
+    let scenario = Scenario::first_partition_due().await;
     let topics = "create table topics (name varchar(255) primary key);
                   insert into topics values ('test'), ('inboxd'), ('old');
                   alter table inbox add foreign key (topic) references topics";
@@ -37,7 +38,7 @@ async fn a_foreign_key_of_the_inbox_does_not_hold_up_the_referenced_table() {
 }
 
 #[tokio::test]
-async fn a_day_that_another_table_references_stays_and_the_other_expired_days_go() {
+async fn a_partition_that_another_table_references_stays_and_the_other_expired_partitions_go() {
     let scenario = Scenario::empty().await;
     let command = async |name| scenario.inboxd(&[name, "--json"]).config(BY_ID).run().await;
     command("init").await.success();

@@ -1,11 +1,11 @@
 //! The same as an ordinary table, or loud. Each operation is done to an ordinary table and to an
-//! inbox with closed days, while consumers send new messages and duplicates. Its outcome is the
-//! same for both, or the database refuses it, or the verdict names it.
+//! inbox with closed partitions, while consumers send new messages and duplicates. Its outcome is
+//! the same for both, or the database refuses it, or the health status names it.
 //! `support/comparison.rs` describes the format of the `.sql` files.
 
-mod day_properties;
 mod dumps;
 mod foreign_keys;
+mod partition_properties;
 mod replication;
 mod restores;
 mod roles;

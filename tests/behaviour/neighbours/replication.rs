@@ -72,14 +72,19 @@ async fn a_subscriber_of_the_root_follows_for_longer_than_the_retention() {
     let (publisher, heading) = (&pair.publisher, "A permanent subscriber");
     pair.follow(heading, 0, publisher).await;
     pair.assert_caught_up().await;
-    for day in 0..12 {
-        let traffic = Traffic::start(&publisher.app, usual_claim, STORED + day * 1_000).await;
+    for day_number in 0..12 {
+        let traffic =
+            Traffic::start(&publisher.app, usual_claim, STORED + day_number * 1_000).await;
         pair.live_a_day().await;
         assert_eq!(traffic.stop().await.errors, BTreeSet::new());
         pair.assert_caught_up().await;
         pair.follow(heading, 1, publisher).await;
-        if let 2 | 4 = day {
-            let identity = if day == 2 { "default" } else { "nothing" };
+        if let 2 | 4 = day_number {
+            let identity = if day_number == 2 {
+                "default"
+            } else {
+                "nothing"
+            };
             let change = format!("alter table inbox replica identity {identity}");
             publisher.app.execute(&change).await;
             let problem = "inbox: the replica identity is unsuitable for logical replication";
@@ -129,7 +134,7 @@ async fn a_publication_of_all_tables_is_a_warning_until_it_is_replaced() {
     for _ in 0..3 {
         pair.live_a_day().await;
     }
-    traffic.assert_exact(&publisher.admin).await;
+    traffic.assert_processed_once(&publisher.admin).await;
     pair.assert_caught_up().await;
     assert_eq!(publisher.problems().await, [""; 0]);
 }
@@ -147,7 +152,7 @@ async fn a_move_to_another_server_keeps_every_message_and_the_maintenance() {
     pair.follow(heading, 0, old).await;
     pair.live_a_day().await;
     old.ok(&["init"]).await;
-    let log = traffic.assert_exact(&old.admin).await;
+    let log = traffic.assert_processed_once(&old.admin).await;
     old.admin
         .execute("insert into work (number) values (-1)")
         .await;
@@ -161,7 +166,7 @@ async fn a_move_to_another_server_keeps_every_message_and_the_maintenance() {
     pair.follow(heading, 1, new).await;
     new.skip_days(1);
     assert!(!new.run().await.done("create").is_empty());
-    traffic.assert_exact(&new.admin).await;
+    traffic.assert_processed_once(&new.admin).await;
     assert_eq!(
         deliver_all(&new.app, usual_claim, log.acknowledged).await,
         Ok(0)
@@ -315,7 +320,7 @@ async fn a_subscriber_follows_a_table_through_its_adoption_and_the_undo() {
         traffic.flow().await;
     }
     publisher.ok(&["adopt", "--undo", "--accept-moves"]).await;
-    traffic.assert_exact(&publisher.app).await;
+    traffic.assert_processed_once(&publisher.app).await;
     let rows = "select count(*) from inbox";
     let expected: i64 = publisher.app.value(rows).await;
     subscriber

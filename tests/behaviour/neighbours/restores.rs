@@ -49,7 +49,7 @@ async fn dump(subject: &Subject<'_>, command: &str) {
         .execute(&format!("$ rm -rf dump; {command}"))
         .await
         .unwrap();
-    traffic.assert_exact(&subject.admin).await;
+    traffic.assert_processed_once(&subject.admin).await;
 }
 
 /// Consumers start before anything else is done. The messages of the dump are duplicates.
@@ -66,7 +66,7 @@ async fn assert_restored(subject: &Subject<'_>, context: &str) {
         let history = subject.inboxd(&["history"]).await.stdout;
         assert!(!history.contains("acknowledge"), "{context}: {history}");
     }
-    traffic.assert_exact(&subject.admin).await;
+    traffic.assert_processed_once(&subject.admin).await;
 }
 
 #[tokio::test]
@@ -90,7 +90,7 @@ async fn a_dump_of_any_format_is_restored_with_every_message() {
 
 #[tokio::test]
 #[ignore = "slow"]
-async fn a_dump_is_restored_over_a_database_that_has_newer_days_and_filters() {
+async fn a_dump_is_restored_over_a_database_that_has_newer_partitions_and_filters() {
     let scenario = templates().await;
     for (template, days) in [("ordinary", 0), ("postgres", 1), ("postgres", 3)] {
         let subject = Subject::copy(&scenario, template, "shop").await;
@@ -150,7 +150,7 @@ async fn pg_upgrade_to_postgresql_18_keeps_every_message_and_the_undo() {
     for template in ["ordinary", "postgres"] {
         let subject = Subject::copy(&old, template, &format!("from_{template}")).await;
         let traffic = Traffic::start(&subject.app, usual_claim, STORED).await;
-        traffic.assert_exact(&subject.admin).await;
+        traffic.assert_processed_once(&subject.admin).await;
     }
     let server = old.server.upgrade();
     let admin = Database::on_port(server.port, "postgres");

@@ -25,12 +25,12 @@ alter table inbox set unlogged; alter table inbox set logged
 -- refused: not supported for partitioned tables
 -- refused only by: 18
 
-alter table {day} set unlogged; alter table {day} set logged
+alter table {partition} set unlogged; alter table {partition} set logged
 
 $ psql "$DB" -v ON_ERROR_STOP=1 -c "set allow_in_place_tablespaces = on" \
-    -c "create tablespace fast_$$ location ''" -c "alter table {day} set tablespace fast_$$"
+    -c "create tablespace fast_$$ location ''" -c "alter table {partition} set tablespace fast_$$"
 
 $ psql "$DB" -v ON_ERROR_STOP=1 \
     -c "create access method other type table handler heap_tableam_handler" \
-    -c "alter table {day} set access method other"
+    -c "alter table {partition} set access method other"
 -- needs version: 15

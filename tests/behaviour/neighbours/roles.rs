@@ -136,7 +136,7 @@ async fn an_inbox_with_a_new_owner_is_failing_until_its_objects_follow() {
 #[tokio::test]
 #[ignore = "slow"]
 async fn code_of_the_owner_never_runs_with_the_rights_of_the_caller() {
-    let scenario = Scenario::first_day_due().await;
+    let scenario = Scenario::first_partition_due().await;
     let traps = "
         create function trap() returns boolean language plpgsql as $$ begin
             begin set role none; exception when others then end;
@@ -207,7 +207,7 @@ async fn a_superuser_sends_no_test_insert_into_the_table_of_another_role() {
 #[tokio::test]
 #[ignore = "slow"]
 async fn a_name_in_the_control_schema_is_neither_executed_nor_dropped() {
-    let scenario = Scenario::first_day_due().await;
+    let scenario = Scenario::first_partition_due().await;
     scenario.ok(&["hold", FIRST_DAY]).await;
     let forged = r#"
         create table precious ();

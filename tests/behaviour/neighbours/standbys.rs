@@ -10,8 +10,8 @@ use crate::support::{
 const FILTERS: &str = "select count(*) from pg_class where relname ~ '^inbox_filter_[0-9]+$'";
 const WARNING: &str = "inbox: removals are waiting for a standby";
 
-/// An inbox whose first day is removed by tomorrow's run, and a table that fills a pipe.
-async fn first_day_due_tomorrow() -> Scenario {
+/// An inbox whose first partition is removed by tomorrow's run, and a table that fills a pipe.
+async fn first_partition_due_tomorrow() -> Scenario {
     let scenario = Scenario::inbox_with(&["--retention=1d", "--removal-delay=0s"]).await;
     let large = "create table orders as select repeat('x', 1000) from generate_series(1, 2000)";
     scenario.app.execute(large).await;
@@ -22,7 +22,7 @@ async fn first_day_due_tomorrow() -> Scenario {
 #[tokio::test]
 #[ignore = "slow"]
 async fn a_dump_over_midnight_postpones_removals_and_nothing_else() {
-    let scenario = first_day_due_tomorrow().await;
+    let scenario = first_partition_due_tomorrow().await;
     let standby = Standby::of(&scenario.server, &scenario.admin, None).await;
     let dump = standby.dump().await;
 
@@ -70,7 +70,7 @@ async fn a_dump_over_midnight_postpones_removals_and_nothing_else() {
 #[tokio::test]
 #[ignore = "slow"]
 async fn a_standby_that_is_never_idle_ends_in_a_warning_and_then_in_the_removal() {
-    let scenario = first_day_due_tomorrow().await;
+    let scenario = first_partition_due_tomorrow().await;
     let standby = Standby::of(&scenario.server, &scenario.admin, Some("standby")).await;
     let earlier_query = standby.open_report("select").await;
 

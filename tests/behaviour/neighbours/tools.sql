@@ -40,4 +40,4 @@ $ psql "$DB" -v ON_ERROR_STOP=1 -c "set session_replication_role = replica" \
 
 $ psql "$DB" -v ON_ERROR_STOP=1 -c "set session_replication_role = replica" \
     -c "copy inbox (message_id, topic) from program 'echo $(printf %032d 1),loaded' csv"
--- verdict: guard
+-- problems: guard

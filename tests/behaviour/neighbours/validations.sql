@@ -25,24 +25,24 @@ create index concurrently on inbox (processed_at)
 -- concurrent
 -- refused: cannot create index on partitioned table
 
-create index concurrently on {day} (processed_at)
+create index concurrently on {partition} (processed_at)
 -- concurrent
 
 alter table inbox add note text default 'none', drop processed_at
 
 alter table inbox enable row level security
--- verdict: row_security
+-- problems: row_security
 
 create publication feed for table inbox
--- verdict: publication
+-- problems: publication
 
 create function audit() returns trigger language plpgsql as 'begin return null; end';
 create trigger audit after delete on inbox for each row execute function audit()
--- verdict: after_trigger
+-- problems: after_trigger
 
 create function audit() returns trigger language plpgsql as 'begin return null; end';
 create trigger audit after update on inbox execute function audit()
--- verdict: after_trigger
+-- problems: after_trigger
 
 begin; alter table inbox disable trigger user; alter table inbox enable trigger user; commit
--- verdict: guard, ctid_check
+-- problems: guard, ctid_check

@@ -81,7 +81,7 @@ async fn a_transaction_of_unknown_age_blocks_consumers_once_until_the_backoff_ha
     scenario.server.clock.step(TimeDelta::minutes(2));
     let run = service.send("POST", "/v1/runs").await;
     assert!(run.status().is_success());
-    service.wait_for_verdict("healthy").await;
+    service.wait_for_status("healthy").await;
 }
 
 #[tokio::test]

@@ -172,7 +172,7 @@ async fn a_filter_that_cannot_be_built_is_tried_again_after_growing_pauses() {
     for minutes in [0, 1, 2, 3, 2, 7, 2] {
         clock.step(TimeDelta::minutes(minutes));
         let service = scenario.serve().await;
-        service.wait_for_verdict("warning").await;
+        service.wait_for_status("warning").await;
         attempts.push(
             scenario
                 .admin
@@ -184,13 +184,13 @@ async fn a_filter_that_cannot_be_built_is_tried_again_after_growing_pauses() {
 
     scenario.admin.execute("drop event trigger fail").await;
     let service = scenario.serve().await;
-    service.wait_for_verdict("warning").await;
+    service.wait_for_status("warning").await;
     service.send("POST", "/v1/runs").await;
-    service.wait_for_verdict("healthy").await;
+    service.wait_for_status("healthy").await;
 }
 
 #[tokio::test]
-async fn other_inboxes_get_their_days_during_a_long_adoption() {
+async fn other_inboxes_get_their_partitions_during_a_long_adoption() {
     let scenario = Scenario::inbox().await;
     scenario
         .app

@@ -24,7 +24,7 @@ fn url(port: u16) -> String {
 async fn a_service_goes_on_after_an_answer_was_swallowed() {
     // The second statement has a timeout of many minutes.
     for statement in ["attach partition", "fingerprints bytea"] {
-        let scenario = Scenario::first_day_due().await;
+        let scenario = Scenario::first_partition_due().await;
         let proxy = Proxy::start(scenario.server.port).await;
         proxy.swallow_answer_to(statement);
         let service = scenario
@@ -37,7 +37,7 @@ async fn a_service_goes_on_after_an_answer_was_swallowed() {
         let next_run = "select from inboxd.runs where finished_at is not null and error is null
                         and id > (select min(id) from inboxd.runs where error is not null)";
         scenario.wait_for(next_run).await;
-        service.wait_for_verdict("healthy").await;
+        service.wait_for_status("healthy").await;
         assert!(!scenario.exists(FIRST_PARTITION).await);
     }
 }
@@ -45,7 +45,7 @@ async fn a_service_goes_on_after_an_answer_was_swallowed() {
 #[tokio::test]
 #[ignore = "slow"]
 async fn a_signal_ends_a_run_whose_connection_is_silent() {
-    let scenario = Scenario::first_day_due().await;
+    let scenario = Scenario::first_partition_due().await;
     let proxy = Proxy::start(scenario.server.port).await;
     proxy.swallow_answer_to("attach partition");
     let mut run = scenario
@@ -80,18 +80,18 @@ async fn a_service_follows_a_switchover_between_two_hosts() {
         .inboxd(&["serve"])
         .env("DATABASE_URL", both)
         .start();
-    service.wait_for_verdict("healthy").await;
+    service.wait_for_status("healthy").await;
 
     first.stop();
-    service.wait_for_verdict("failing").await;
+    service.wait_for_status("failing").await;
     assert!(service.send("GET", "/livez").await.status().is_success());
     first.follow(&second);
     second.promote();
-    service.wait_for_verdict("healthy").await;
+    service.wait_for_status("healthy").await;
 
     scenario.skip_days(1);
     second.clock.set(first.clock.now());
-    // The first host is the standby now, so the day gets there through the second.
+    // The first host is the standby now, so the partition gets there through the second.
     scenario
         .wait_for("select from pg_class where relname = 'inbox_2027_03_09'")
         .await;
@@ -109,13 +109,13 @@ async fn a_service_leaves_a_standby_when_its_address_leads_to_the_primary() {
         .start();
     assert!(
         service
-            .wait_for_verdict("failing")
+            .wait_for_status("failing")
             .await
             .to_string()
             .contains("read-only")
     );
     proxy.redirect(scenario.server.port);
-    service.wait_for_verdict("healthy").await;
+    service.wait_for_status("healthy").await;
 }
 
 #[tokio::test]
@@ -142,7 +142,7 @@ async fn the_password_file_is_read_for_each_connection() {
         .inboxd(&["serve"])
         .env("PGPASSFILE", file.path())
         .start();
-    service.wait_for_verdict("healthy").await;
+    service.wait_for_status("healthy").await;
     rotate("second-secret").await;
     scenario.skip_days(1);
     scenario

@@ -11,7 +11,7 @@ async fn the_inbox_is_created_once_the_database_is_there() {
     let scenario = Scenario::empty().await;
     scenario.server.stop();
     let service = scenario.inboxd(&["serve", "--init"]).start();
-    service.wait_for_verdict("failing").await;
+    service.wait_for_status("failing").await;
     scenario.server.resume();
     scenario.app.wait_for_table("public.inbox").await;
     assert_eq!(scenario.deliver(1).await, Ok(1));
@@ -24,7 +24,7 @@ async fn the_inbox_is_created_once_a_missing_right_is_granted() {
     let service = scenario
         .inboxd(&["serve", "--init", "--inbox", "shop.inbox"])
         .start();
-    service.wait_for_verdict("failing").await;
+    service.wait_for_status("failing").await;
     assert!(service.log().contains("could not set up the database"));
     scenario
         .admin
@@ -55,7 +55,7 @@ async fn the_inbox_is_created_at_a_restart_with_corrected_settings() {
 #[tokio::test]
 async fn a_signal_ends_a_service_that_waits_for_its_database() {
     let mut service = inboxd(&nowhere(), &["serve", "--init"]).start();
-    service.wait_for_verdict("failing").await;
+    service.wait_for_status("failing").await;
     service.signal("TERM");
     assert!(service.ended().await.success(), "{}", service.log());
 }
@@ -65,7 +65,7 @@ async fn a_restart_does_not_replace_a_dropped_inbox() {
     let scenario = Scenario::inbox().await;
     scenario.app.execute("drop table inbox cascade").await;
     let service = scenario.inboxd(&["serve", "--init"]).start();
-    service.wait_for_verdict("failing").await;
+    service.wait_for_status("failing").await;
     assert!(!scenario.exists("public.inbox").await);
 }
 

@@ -1,4 +1,4 @@
-//! A hold or a pause keeps a day, whenever it comes and whatever becomes of names.
+//! A hold or a pause keeps a partition, whenever it comes and whatever becomes of names.
 
 use serde_json::{Value, json};
 
@@ -12,8 +12,8 @@ const PAUSE: &[&str] = &["pause", "--for", "1h"];
 
 #[tokio::test]
 #[ignore = "slow"]
-async fn a_released_day_is_removed_after_a_whole_removal_delay() {
-    let scenario = Scenario::first_day_due().await;
+async fn a_released_partition_is_removed_after_a_whole_removal_delay() {
+    let scenario = Scenario::first_partition_due().await;
     scenario.ok(HOLD).await;
     scenario.ok(&["release", FIRST_DAY]).await;
     assert_eq!(scenario.run().await.done("drop"), [""; 0]);
@@ -23,7 +23,7 @@ async fn a_released_day_is_removed_after_a_whole_removal_delay() {
 
 #[tokio::test]
 async fn a_paused_run_changes_nothing() {
-    let scenario = Scenario::first_day_due().await;
+    let scenario = Scenario::first_partition_due().await;
     scenario.ok(PAUSE).await;
     assert_eq!(scenario.run().await.steps(), [""; 0]);
     scenario.ok(&["resume"]).await;
@@ -32,9 +32,9 @@ async fn a_paused_run_changes_nothing() {
 
 #[tokio::test]
 #[ignore = "slow"]
-async fn a_hold_or_a_pause_during_the_detach_keeps_the_day_attached() {
+async fn a_hold_or_a_pause_during_the_detach_keeps_the_partition_attached() {
     for command in [HOLD, PAUSE] {
-        let scenario = Scenario::first_day_due().await;
+        let scenario = Scenario::first_partition_due().await;
         let reader = scenario
             .open_transaction("select count(*) from inbox")
             .await;
@@ -57,8 +57,8 @@ async fn a_hold_or_a_pause_during_the_detach_keeps_the_day_attached() {
 
 #[tokio::test]
 #[ignore = "slow"]
-async fn a_retention_that_is_raised_during_the_detach_keeps_the_day() {
-    let scenario = Scenario::first_day_due().await;
+async fn a_retention_that_is_raised_during_the_detach_keeps_the_partition() {
+    let scenario = Scenario::first_partition_due().await;
     let reader = scenario.open_transaction("table inbox").await;
     let mut run = scenario.inboxd(&["run"]).start();
     scenario
@@ -79,7 +79,7 @@ async fn a_retention_that_is_raised_during_the_detach_keeps_the_day() {
 #[tokio::test]
 #[ignore = "slow"]
 async fn a_hold_travels_with_its_table() {
-    let scenario = Scenario::first_day_due().await;
+    let scenario = Scenario::first_partition_due().await;
     scenario.ok(HOLD).await;
     for change in [
         "alter table inbox_2027_03_01 rename to evidence",

@@ -79,7 +79,7 @@ async fn after_a_restore_a_running_service_removes_only_what_its_file_allows() {
     maintain(&scenario, &service).await;
     assert!(!scenario.exists(FIRST_PARTITION).await);
     scenario.ok(&["policy", "--retention=3d"]).await;
-    service.wait_for_verdict("healthy").await;
+    service.wait_for_status("healthy").await;
 }
 
 #[tokio::test]

@@ -2,10 +2,11 @@
 
 mod blocking;
 mod bookkeeping;
+mod connection_slots;
 mod connections;
 mod costs;
 mod databases;
-mod expired_days;
+mod expired_partitions;
 mod first_start;
 mod full_disk;
 mod holds;
@@ -18,6 +19,5 @@ mod repair;
 mod runs;
 mod schemas;
 mod secrets;
-mod turns;
 mod upgrades;
 mod wraparound;

@@ -98,7 +98,7 @@ async fn a_partition_that_a_wrong_clock_has_closed_is_reported_until_an_operator
 }
 
 #[tokio::test]
-async fn the_allowance_of_partitions_that_had_expired_begins_with_their_adoption() {
+async fn the_grace_period_of_partitions_that_had_expired_begins_with_their_adoption() {
     let scenario = Scenario::inbox_with(&["--partition-by=message_id", "--retention=14d"]).await;
     scenario.ok(&["unmanage"]).await;
     let dry_run = scenario

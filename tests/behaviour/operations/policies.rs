@@ -103,7 +103,7 @@ async fn a_shortened_retention_is_a_warning_with_its_cost_and_can_be_undone() {
     let warning = "inbox: the retention period was shortened from 30 days to 15 days";
     assert_eq!(scenario.problems().await, [warning]);
     let service = scenario.inboxd(&["serve"]).start();
-    let detail = service.wait_for_verdict("warning").await["problems"][0]["detail"].to_string();
+    let detail = service.wait_for_status("warning").await["problems"][0]["detail"].to_string();
     assert!(detail.contains("2027-03-01 to 2027-03-02"), "{detail}");
     drop(service);
 
@@ -170,7 +170,7 @@ async fn an_empty_variable_is_no_setting_and_a_flag_outranks_a_variable() {
 
 #[tokio::test]
 #[ignore = "slow"]
-async fn a_removed_day_of_uuidv7_ids_is_never_created_again() {
+async fn a_removed_partition_of_uuidv7_ids_is_never_created_again() {
     let scenario =
         Scenario::inbox_with(&["--partition-by", "message_id", "--retention", "2d"]).await;
     scenario.live_days(6).await;

@@ -82,8 +82,8 @@ async fn the_command_warns_of_a_file_or_a_variable_that_will_override_it() {
 async fn other_commands_store_nothing_from_a_file_that_differs() {
     let scenario = Scenario::inbox().await;
     scenario.live_days(1).await;
-    let lose_day = format!("truncate {FIRST_PARTITION}");
-    scenario.app.execute(&lose_day).await;
+    let lose_partition = format!("truncate {FIRST_PARTITION}");
+    scenario.app.execute(&lose_partition).await;
     let before = stored(&scenario).await;
 
     for command in [
@@ -111,14 +111,14 @@ async fn other_commands_store_nothing_from_a_file_that_differs() {
 #[tokio::test]
 #[ignore = "slow"]
 async fn a_service_that_starts_while_its_database_is_down_removes_nothing_by_the_old_retention() {
-    let scenario = Scenario::first_day_due().await;
+    let scenario = Scenario::first_partition_due().await;
     scenario.server.stop();
     let config = format!("observer.interval = '200ms'\nschedule.cron = '* * * * * *'\n{LONGER}");
     let service = scenario.inboxd(&["serve"]).config(&config).start();
-    service.wait_for_verdict("failing").await;
+    service.wait_for_status("failing").await;
 
     scenario.server.resume();
-    // A run removes days before it closes yesterday.
+    // A run removes partitions before it closes yesterday.
     scenario.wait_for_closing().await;
     assert_eq!(retentions(&scenario).await, ["30days"]);
     assert!(scenario.is_attached(FIRST_PARTITION).await);
@@ -127,7 +127,7 @@ async fn a_service_that_starts_while_its_database_is_down_removes_nothing_by_the
 #[tokio::test]
 #[ignore = "slow"]
 async fn settings_that_cannot_be_stored_are_a_warning_and_still_keep_their_partitions() {
-    let scenario = Scenario::first_day_due().await;
+    let scenario = Scenario::first_partition_due().await;
     let file = "[[inbox]]\nretention = '30d'\nconsumer_roles = ['late']";
     let run = || scenario.inboxd(&["run", "--json"]).config(file).run();
 

@@ -97,9 +97,9 @@ async fn a_renamed_inbox_is_repaired_whatever_has_its_old_name() {
 async fn an_inbox_is_repaired_if_another_schema_takes_the_name_of_one_of_its_own() {
     let of_table = "alter schema shop rename to renamed; create schema shop;
         create table shop.inbox (like renamed.inbox)";
-    let of_days = "alter schema days rename to renamed; create schema days;
+    let of_partitions = "alter schema days rename to renamed; create schema days;
         create view days.inbox_filter_2 as select * from renamed.inbox_filter_2 limit 0";
-    for (migration, inbox) in [(of_table, "renamed.inbox"), (of_days, "shop.inbox")] {
+    for (migration, inbox) in [(of_table, "renamed.inbox"), (of_partitions, "shop.inbox")] {
         migrate(&two_inboxes().await, migration, inbox).await;
     }
 }

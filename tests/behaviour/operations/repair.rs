@@ -8,7 +8,7 @@ use crate::support::{
 const BYPASSED: &str =
     "inbox: rows have bypassed the guard trigger, for example in a restore or bulk load";
 
-/// Puts a message into the first day in a way that nothing in the catalog shows.
+/// Puts a message into the first partition in a way that nothing in the catalog shows.
 async fn smuggle(scenario: &Scenario, number: u32) {
     let switch = |to| format!("update pg_proc set prosrc = {to} where proname = 'inbox_guard'");
     let sql = format!(
@@ -37,7 +37,7 @@ async fn a_repair_builds_the_filter_again_while_consumers_go_on_also_during_a_pa
         assert_eq!(scenario.deliver(number).await, Ok(0));
         scenario.ok(&["pause", "--for=1h"]).await;
     }
-    traffic.assert_exact(&scenario.admin).await;
+    traffic.assert_processed_once(&scenario.admin).await;
     let commands = scenario.events("command").await;
     assert_eq!(commands[1]["description"], "repair public.inbox");
     let unknown = scenario.inboxd(&["repair", "--inbox=other"]).run().await;
@@ -77,7 +77,7 @@ async fn a_repair_that_would_exceed_the_limit_on_temporary_files_keeps_the_intac
 }
 
 #[tokio::test]
-async fn a_repair_over_http_is_exact_at_once_and_starts_the_run_for_the_filter() {
+async fn a_repair_over_http_restores_uniqueness_at_once_and_starts_the_run_for_the_filter() {
     let scenario = Scenario::inbox().await;
     scenario.live_days(1).await;
     let service = scenario.serve().await;
@@ -132,7 +132,7 @@ async fn rows_that_are_loaded_past_the_guard_are_known_at_once_and_reported() {
 
 #[tokio::test]
 #[ignore = "slow"]
-async fn a_test_insert_that_is_accepted_twice_is_an_exposure_in_the_history() {
+async fn a_test_insert_that_is_accepted_twice_is_a_gap_in_the_history() {
     let scenario = Scenario::inbox().await;
     scenario.live_days(1).await;
     scenario
@@ -148,8 +148,8 @@ async fn a_test_insert_that_is_accepted_twice_is_an_exposure_in_the_history() {
     assert_eq!(attempt(&scenario.app, &rolled_back).await, Ok(0));
 
     scenario.ok(&["repair"]).await;
-    let exposure = scenario.events("exposure").await.remove(0).to_string();
-    assert!(exposure.contains("an unknown time") && exposure.contains("accepted as new"));
+    let gap = scenario.events("exposure").await.remove(0).to_string();
+    assert!(gap.contains("an unknown time") && gap.contains("accepted as new"));
     assert_eq!(scenario.problems().await, [""; 0]);
 }
 

@@ -29,7 +29,7 @@ async fn repeating_init_changes_nothing() {
 }
 
 #[tokio::test]
-async fn eight_instances_that_start_at_once_create_every_day_once() {
+async fn eight_instances_that_start_at_once_create_every_partition_once() {
     let database = database().await;
     let inits = (0..8).map(|_| inboxd(&database, &["init", "--json"]).run());
     let mut created = 0;
@@ -61,7 +61,7 @@ async fn count_blocked_inserts(database: &Database, stop: &CancellationToken) ->
 #[tokio::test]
 #[ignore = "slow"]
 async fn no_insert_waits_for_a_run_beside_an_open_transaction() {
-    let scenario = Scenario::first_day_due().await;
+    let scenario = Scenario::first_partition_due().await;
     let transaction = scenario.open_transaction(INSERT).await;
     let stop = CancellationToken::new();
     let run = async {
@@ -87,8 +87,8 @@ async fn no_insert_waits_for_a_run_beside_an_open_transaction() {
 
 #[tokio::test]
 #[ignore = "slow"]
-async fn a_day_that_cannot_be_removed_does_not_hold_up_the_others() {
-    let scenario = Scenario::first_day_due().await;
+async fn a_partition_that_cannot_be_removed_does_not_hold_up_the_others() {
+    let scenario = Scenario::first_partition_due().await;
     scenario
         .app
         .execute(&format!("create view report as table {FIRST_PARTITION}"))
@@ -111,7 +111,7 @@ async fn a_day_that_cannot_be_removed_does_not_hold_up_the_others() {
 
 #[tokio::test]
 async fn a_detach_that_was_killed_is_finished_by_the_next_run() {
-    let scenario = Scenario::first_day_due().await;
+    let scenario = Scenario::first_partition_due().await;
     let transaction = scenario
         .open_transaction("select count(*) from inbox")
         .await;
@@ -142,7 +142,7 @@ async fn a_partition_that_somebody_detached_is_attached_again_with_its_messages(
 
 #[tokio::test]
 async fn a_partition_without_the_marker_is_never_removed() {
-    let scenario = Scenario::first_day_due().await;
+    let scenario = Scenario::first_partition_due().await;
     scenario
         .app
         .execute(&format!("comment on table {FIRST_PARTITION} is 'mine'"))
@@ -206,7 +206,7 @@ async fn an_inbox_that_citus_distributes_is_never_detached_concurrently() {
 
 /// The event trigger stands for Citus, which refuses the attach in its parallel mode.
 #[tokio::test]
-async fn a_distributed_inbox_with_a_foreign_key_gets_its_days_shard_by_shard() {
+async fn a_distributed_inbox_with_a_foreign_key_gets_its_partitions_shard_by_shard() {
     let scenario = Scenario::empty().await;
     let has_citus = "alter database postgres set citus.version = '14'";
     scenario.admin.execute(has_citus).await;
@@ -275,17 +275,17 @@ async fn a_session_has_no_transaction_timeout_and_ignores_the_application_name_i
 }
 
 #[tokio::test]
-async fn new_days_have_the_tablespace_and_the_replica_identity_of_the_inbox() {
+async fn new_partitions_have_the_tablespace_and_the_replica_identity_of_the_inbox() {
     let scenario = Scenario::inbox().await;
     let changes =
         "set allow_in_place_tablespaces = on; create tablespace fast owner app location '';
          alter table inbox set tablespace fast; alter table inbox replica identity full";
     scenario.admin.psql(changes).await.unwrap();
     scenario.live_days(1).await;
-    let day = "select format('%s %s', spcname, relreplident) from pg_class
+    let properties = "select format('%s %s', spcname, relreplident) from pg_class
                left join pg_tablespace on pg_tablespace.oid = reltablespace
                where relname = 'inbox_2027_03_09'";
-    assert_eq!(scenario.app.value::<String>(day).await, "fast f");
+    assert_eq!(scenario.app.value::<String>(properties).await, "fast f");
 }
 
 /// The leader of a parallel dump locks its tables, and each worker locks one again with `nowait`.
@@ -294,7 +294,7 @@ async fn new_days_have_the_tablespace_and_the_replica_identity_of_the_inbox() {
 #[ignore = "slow"]
 async fn a_run_never_queues_for_a_table_that_a_dump_has_locked() {
     for (application, tables) in [("pg_dump", "^inbox"), ("other", "_filter_|03_01$")] {
-        let scenario = Scenario::first_day_due().await;
+        let scenario = Scenario::first_partition_due().await;
         let names = format!(
             "select string_agg('only ' || oid::regclass::text, ', ') from pg_class
              where relname ~ '{tables}' and relkind in ('r', 'p')"

@@ -76,7 +76,7 @@ async fn one_init_creates_several_inboxes_of_one_name() {
 }
 
 #[tokio::test]
-async fn a_tenant_with_a_role_of_its_own_needs_no_rights_on_the_days_of_another() {
+async fn a_tenant_with_a_role_of_its_own_needs_no_rights_on_the_partitions_of_another() {
     let scenario = Scenario::inbox().await;
     let tenant = "create role tenant; create schema authorization tenant;
         set local role tenant; create table tenant.events (id int primary key)";

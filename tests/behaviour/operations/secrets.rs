@@ -9,7 +9,7 @@ use crate::{
     support::{Program, eventually, scenario::Scenario},
 };
 
-const NEW_DAY: &str = "select from pg_class where relname = 'inbox_2027_03_09'";
+const NEW_PARTITION: &str = "select from pg_class where relname = 'inbox_2027_03_09'";
 
 /// An inbox whose owner needs a password, and a file with its URL.
 struct Site {
@@ -77,7 +77,7 @@ async fn the_next_run_uses_a_rotated_password() {
     site.rotate("second-secret").await;
     site.scenario.skip_days(1);
 
-    site.scenario.wait_for(NEW_DAY).await;
+    site.scenario.wait_for(NEW_PARTITION).await;
     assert!(!service.log().contains("secret"), "{}", service.log());
 }
 
@@ -115,7 +115,7 @@ async fn the_health_check_follows_the_file_to_another_database() {
     site.write_url("first-secret", "other");
     service.send("POST", "/v1/runs").await;
 
-    let status = service.wait_for_verdict("failing").await;
+    let status = service.wait_for_status("failing").await;
     assert_eq!(
         status["problems"][0]["title"],
         "The database does not exist"
@@ -178,7 +178,7 @@ async fn a_database_whose_secret_is_missing_fails_alone() {
 
     site.scenario.skip_days(1);
     let service = site.inboxd(&["serve", "--init"], &config).start();
-    site.scenario.wait_for(NEW_DAY).await;
+    site.scenario.wait_for(NEW_PARTITION).await;
 
     fs::copy(&site.file, folder.join("missing")).unwrap();
     eventually("the database is healthy once its file exists", async || {

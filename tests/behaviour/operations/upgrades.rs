@@ -94,7 +94,7 @@ async fn the_inboxes_of_version_0_8_are_taken_over_under_traffic_with_their_filt
     scenario.app.execute(CREATE_WORK).await;
     let traffic = Traffic::start(&scenario.app, usual_claim, 100).await;
     let init = scenario.ok(&["init", "--json"]).await;
-    traffic.assert_exact(&scenario.app).await;
+    traffic.assert_processed_once(&scenario.app).await;
 
     assert_eq!(init.steps().len(), 2, "{init:?}");
     assert_eq!(init.done("upgrade"), ["events", "inbox"]);

@@ -25,7 +25,7 @@ async fn use_transactions(scenario: &Scenario, count: u32) {
     scenario.app.execute(&statement).await;
 }
 
-/// Lets a day with this many transactions pass, and returns the days that its run has frozen.
+/// Lets a day with this many transactions pass, and returns the partitions that its run has frozen.
 async fn live_day(scenario: &Scenario, transactions: u32) -> Vec<String> {
     use_transactions(scenario, transactions).await;
     scenario.skip_days(1);
@@ -41,7 +41,7 @@ async fn advice(scenario: &Scenario) -> Value {
 }
 
 #[tokio::test]
-async fn a_server_that_drops_its_days_in_time_gets_no_advice_and_no_vacuum() {
+async fn a_server_that_drops_its_partitions_in_time_gets_no_advice_and_no_vacuum() {
     let scenario = scenario().await;
     scenario.ok(&["init"]).await;
     for _ in 0..2 {
@@ -73,7 +73,7 @@ async fn a_busy_server_gets_a_freeze_of_yesterday_until_it_has_the_advised_value
     scenario.server.stop();
     scenario.server.resume();
     assert_eq!(advice(&scenario).await, json!([]));
-    // Only an empty day, which would get too old because it was created a week early.
+    // Only an empty partition, which would get too old because it was created a week early.
     assert_eq!(live_day(&scenario, 25_000).await, ["inbox_2027_03_04"]);
 }
 
@@ -144,13 +144,13 @@ async fn a_freeze_gives_up_on_a_page_that_an_open_cursor_has_pinned() {
 
 #[tokio::test]
 #[ignore = "slow"]
-async fn a_day_that_was_frozen_or_analysed_while_empty_gets_index_scans_once_it_has_rows() {
+async fn a_partition_that_was_frozen_or_analysed_while_empty_gets_index_scans_once_it_has_rows() {
     let scenario = scenario().await;
     scenario.ok(&["init"]).await;
     scenario.app.execute("vacuum freeze inbox_2027_03_02").await;
     scenario.app.execute("analyze inbox_2027_03_03").await;
 
-    for day in ["inbox_2027_03_02", "inbox_2027_03_03"] {
+    for partition in ["inbox_2027_03_02", "inbox_2027_03_03"] {
         scenario.live_days(1).await;
         let _service = scenario.serve().await;
         let mut consumer = scenario.app.connect().await;
@@ -160,7 +160,7 @@ async fn a_day_that_was_frozen_or_analysed_while_empty_gets_index_scans_once_it_
         let mut scans_sequentially = async || {
             let explain = sqlx::raw_sql("explain execute finish(gen_random_uuid())");
             let plan = explain.fetch_all(&mut consumer).await.unwrap();
-            let scan = format!("Seq Scan on {day} ");
+            let scan = format!("Seq Scan on {partition} ");
             plan.iter()
                 .any(|line| line.get::<&str, _>(0).contains(&scan))
         };

@@ -2,9 +2,9 @@
 //! outcomes. Tests import all of this module, including what it imports itself.
 //!
 //! The operations come from a file, one in each paragraph. `$` begins a shell command, and
-//! `{day}` is the first partition or the ordinary table. These lines can follow an operation:
+//! `{partition}` is the first partition or the ordinary table. These lines can follow an operation:
 //!
-//! - `-- refused: TEXT` or `-- verdict: KIND`, if the inbox differs from the ordinary table;
+//! - `-- refused: TEXT` or `-- problems: KIND`, if the inbox differs from the ordinary table;
 //! - `-- refused only by: 14, 15` or `-- needs version: 15`, if versions of PostgreSQL differ;
 //! - `-- concurrent`, if it would wait for transactions with older snapshots.
 
@@ -27,13 +27,13 @@ pub(crate) const STORED: u32 = 600;
 pub(crate) const ORDINARY: &str = "create table inbox (message_id uuid primary key,
     topic varchar(255) not null, processed_at timestamptz default now())";
 
-/// An inbox with two closed days.
+/// An inbox with two closed partitions.
 pub(crate) async fn three_days(scenario: Scenario) -> Scenario {
     scenario.app.execute(CREATE_WORK).await;
     scenario.ok(&["init", "--ahead=2"]).await;
-    for day in 0..3 {
-        scenario.live_days((day > 0).into()).await;
-        let messages = day * STORED / 3..(day + 1) * STORED / 3;
+    for day_number in 0..3 {
+        scenario.live_days((day_number > 0).into()).await;
+        let messages = day_number * STORED / 3..(day_number + 1) * STORED / 3;
         deliver_all(&scenario.app, usual_claim, messages)
             .await
             .unwrap();
@@ -126,12 +126,12 @@ impl<'a> Subject<'a> {
     }
 
     pub(crate) async fn execute(&self, operation: &str) -> Result<(), String> {
-        let day = if self.is_inbox {
+        let partition = if self.is_inbox {
             "inboxd_partitions.inbox_2027_03_01"
         } else {
             "inbox"
         };
-        let operation = operation.replace("{day}", day);
+        let operation = operation.replace("{partition}", partition);
         let Some(script) = operation.strip_prefix("$ ") else {
             return self.app.psql(&operation).await.map(drop);
         };
@@ -150,7 +150,7 @@ impl<'a> Subject<'a> {
         output.status.success().then_some(()).ok_or(errors)
     }
 
-    /// Returns the outcome, and the kinds of the problems that the verdict had at once.
+    /// Returns the outcome, and the kinds of the problems that the health check found at once.
     pub(crate) async fn undergo(&self, operation: &str) -> (Outcome, Vec<String>) {
         let traffic = Traffic::start(&self.app, usual_claim, STORED).await;
         let mut snapshots = Vec::new();
@@ -174,8 +174,8 @@ impl<'a> Subject<'a> {
                 error = self.execute(operation).await.err();
             }
         }
-        // These transactions are older than the operation, and deliver messages of a closed day.
-        // They may fail with 40001. If they accept their message, it shows as doubled.
+        // These transactions are older than the operation, and deliver messages of a closed
+        // partition. They may fail with 40001. If they accept their message, it shows as doubled.
         for (number, mut session) in (0..).zip(snapshots) {
             let sql = format!("{}; commit", delivery(usual_claim, number));
             let _ = attempt_on(&mut session, &sql).await;
@@ -236,12 +236,12 @@ pub(crate) async fn compare(file: &str, count: usize) {
         }
         let ordinary = Subject::copy(&scenario, "ordinary", "left_side").await;
         let inbox = Subject::copy(&scenario, "postgres", "right_side").await;
-        let ((usual, _), (mut outcome, verdict)) =
+        let ((usual, _), (mut outcome, problem_kinds)) =
             tokio::join!(ordinary.undergo(operation), inbox.undergo(operation));
 
         assert_eq!(
-            verdict.join(", "),
-            note("-- verdict: ").unwrap_or_default(),
+            problem_kinds.join(", "),
+            note("-- problems: ").unwrap_or_default(),
             "{operation}"
         );
         if let Some(text) = note("-- refused: ")

@@ -31,8 +31,8 @@ pub(crate) struct Coverage {
     pub(crate) has_oldest_partition: bool,
 }
 
-/// Panics unless each stored key of the covered days is in its bucket, or that bucket has no row.
-/// Returns `None` if there is no filter. `admin` must be a superuser.
+/// Panics unless each stored key of the covered partitions is in its bucket, or that bucket has no
+/// row. Returns `None` if there is no filter. `admin` must be a superuser.
 pub(crate) async fn check_filter(admin: &Database) -> Option<Coverage> {
     let mut session = admin.pool.acquire().await.unwrap();
     let mut errors = Vec::new();

@@ -255,14 +255,14 @@ impl Service {
             .ok()
     }
 
-    /// Waits for a verdict such as `healthy`, and returns the status that has it.
-    pub(crate) async fn wait_for_verdict(&self, verdict: &str) -> Value {
+    /// Waits for a health status such as `healthy`, and returns the status that has it.
+    pub(crate) async fn wait_for_status(&self, expected_status: &str) -> Value {
         let has_it = async || {
             self.status()
                 .await
-                .filter(|status| status["status"] == verdict)
+                .filter(|status| status["status"] == expected_status)
         };
-        eventually(verdict, has_it).await
+        eventually(expected_status, has_it).await
     }
 
     /// Waits for a status in which a time, such as `/observed_at`, is later than `instant`.

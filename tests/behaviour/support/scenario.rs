@@ -61,8 +61,8 @@ impl Scenario {
         scenario
     }
 
-    /// An inbox whose next run creates one day and removes the first.
-    pub(crate) async fn first_day_due() -> Self {
+    /// An inbox whose next run creates one partition and removes the first.
+    pub(crate) async fn first_partition_due() -> Self {
         let scenario = Self::inbox().await;
         scenario.live_days(2).await;
         scenario.skip_days(5);

@@ -34,8 +34,9 @@ impl Shards {
         shards
     }
 
-    pub(crate) fn set_day(&self, day: i64) {
-        let noon = Utc.with_ymd_and_hms(2027, 3, 1, 12, 0, 0).unwrap() + TimeDelta::days(day);
+    pub(crate) fn set_day(&self, day_number: i64) {
+        let noon =
+            Utc.with_ymd_and_hms(2027, 3, 1, 12, 0, 0).unwrap() + TimeDelta::days(day_number);
         self.servers
             .iter()
             .for_each(|server| server.clock.set(noon));

@@ -23,7 +23,8 @@ pub(crate) const CREATE_WORK: &str = "create table work (number int, id uuid pri
 /// The insert of a message, without its conflict clause.
 pub(crate) type Claim = fn(u32) -> String;
 
-/// The messages before this one are never sent, so they stay in their day for the test's own use.
+/// The messages before this one are never sent, so they stay in their partition for the test's own
+/// use.
 const RESERVED: u32 = 3;
 
 /// The most deliveries of one consumer.
@@ -115,7 +116,7 @@ impl Traffic {
     }
 
     /// Stops the consumers. They have had no error, and each message was processed once.
-    pub(crate) async fn assert_exact(self, database: &Database) -> Log {
+    pub(crate) async fn assert_processed_once(self, database: &Database) -> Log {
         let log = self.stop().await;
         assert_eq!(log.errors, BTreeSet::new());
         assert_eq!(doubled(database).await, [0; 0]);

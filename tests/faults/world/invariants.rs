@@ -50,7 +50,8 @@ impl World {
         }
     }
 
-    /// The filter has each key of the days that it covers, and no rebuild begins with an empty one.
+    /// The filter has each key of the partitions that it covers, and no rebuild begins with an
+    /// empty one.
     pub(super) async fn check_filter(&mut self) {
         let Some(coverage) = check_filter(&self.admin).await else {
             return;
@@ -63,8 +64,8 @@ impl World {
         self.filter_until = coverage.until;
     }
 
-    /// A day that a person has detached lets duplicates in, and the warning about them outlasts
-    /// them. It must not count more than the messages that were in fact processed twice.
+    /// A partition that a person has detached lets duplicates in, and the warning about them
+    /// outlasts them. It must not count more than the messages that were in fact processed twice.
     async fn acknowledge_doubled_messages(&self, processed_twice: usize) {
         let status = self.command(&["status", "--json"]).await.json();
         let reported = status["inboxes"][0]["doubled_messages"].as_u64().unwrap();
@@ -75,7 +76,7 @@ impl World {
         }
     }
 
-    /// Each message was processed once, expired days are gone, and the inbox is healthy.
+    /// Each message was processed once, expired partitions are gone, and the inbox is healthy.
     pub(super) async fn finish(mut self) {
         self.messages.lock().unwrap().ended = true;
         for task in self.background.drain(..) {
@@ -110,7 +111,7 @@ impl World {
             "messages were lost"
         );
         let first = *partitions(&self.admin).await.values().min().unwrap();
-        // A day that was closed by a clock far ahead is kept for that much longer.
+        // A partition that was closed by a clock far ahead is kept for that much longer.
         let margin = TimeDelta::days(if self.was_far_ahead { 50 } else { 1 });
         let expected = self.now - TimeDelta::days(self.retention_days) - REMOVAL_DELAY - margin;
         assert!(

@@ -5,7 +5,7 @@ use super::*;
 const UNDO: &[&str] = &["adopt", "--undo"];
 const CANCEL: &[&str] = &["adopt", "--undo", "--cancel"];
 
-/// The errors that other faults cause: a refusal, a view of a day, and a missing day.
+/// The errors that other faults cause: a refusal, a view of a partition, and a missing partition.
 const EXCUSES: [&str; 3] = [
     "after these changes",
     "(2BP01)",
@@ -40,7 +40,7 @@ impl World {
         } else {
             self.kill_after(Duration::from_secs(50), CANCEL).await;
         }
-        // The undo has dropped days without their rows, and the check of the work shows that.
+        // The undo has dropped partitions without their rows, and the check of the work shows that.
         self.partitions.clear();
         self.run().await;
         self.messages.lock().unwrap().is_adopting = false;

@@ -1,4 +1,4 @@
-{{- /* Creates or upgrades the inboxes. Helm waits for it. Until then the verdict is `failing`. */}}
+{{- /* Creates or upgrades the inboxes. Helm waits for it. Until then the status is `failing`. */}}
 {{- /* With several databases the service does that, so one that is down fails no upgrade. */}}
 {{- if and .Values.init.enabled (not .Values.databases) }}
 {{- $hook := dict

@@ -1,5 +1,5 @@
-//! The statements that turn the inbox's only day into the ordinary table. Nothing here is trusted:
-//! the transaction compares its result with [`Expected`] before it commits.
+//! The statements that turn the inbox's only partition into the ordinary table. Nothing here is
+//! trusted: the transaction compares its result with [`Expected`] before it commits.
 
 use serde::Deserialize;
 
@@ -29,7 +29,7 @@ struct Preparation {
     statements: Vec<String>,
 }
 
-/// An index of the day, and its name in the ordinary table.
+/// An index of the partition, and its name in the ordinary table.
 #[derive(Deserialize)]
 struct IndexName {
     from: QualifiedName,
@@ -40,7 +40,7 @@ struct IndexName {
 pub(super) async fn plan_locked_statements(
     session: &mut Session,
     parent: &Parent,
-    day: &Relation,
+    partition: &Relation,
     expected: &Expected,
 ) -> Result<Vec<Sql>> {
     let table = &parent.name;
@@ -50,9 +50,9 @@ pub(super) async fn plan_locked_statements(
         .await?;
 
     let mut index_names = preparation.index_names;
-    for key in keys::plan_renames(&expected.table, &expected.day) {
+    for key in keys::plan_renames(&expected.table, &expected.partition) {
         index_names.push(IndexName {
-            from: day.name.sibling(key.from),
+            from: partition.name.sibling(key.from),
             to: Identifier(key.to),
         });
     }
@@ -60,20 +60,20 @@ pub(super) async fn plan_locked_statements(
     // These run last, and the server may refuse any of them. All other statements must succeed.
     let mut skippable = Vec::new();
     let mut statements = vec![
-        detach_only_day_sql(parent, day),
-        triggers::drop_from_day_sql(&day.name),
+        detach_only_partition_sql(parent, partition),
+        triggers::drop_from_partition_sql(&partition.name),
     ];
-    // The day's indexes move to the inbox's schema with it. Their final names are taken there until
-    // the parent is dropped, so each gets a temporary name first.
+    // The partition's indexes move to the inbox's schema with it. Their final names are taken there
+    // until the parent is dropped, so each gets a temporary name first.
     for (number, index) in index_names.iter().enumerate() {
-        let in_transit = format!("{IN_TRANSIT}_{}_{number}", day.oid);
+        let in_transit = format!("{IN_TRANSIT}_{}_{number}", partition.oid);
         statements.push(rename_index_sql(
             &index.from,
             &Identifier(in_transit.clone()),
         ));
         skippable.push(rename_index_sql(&table.sibling(in_transit), &index.to));
     }
-    statements.extend(replace_parent_sql(table, &day.name));
+    statements.extend(replace_parent_sql(table, &partition.name));
 
     skippable.extend(catalog_sql(&preparation.statements));
     skippable.extend(catalog_sql(&definitions.properties));
@@ -83,16 +83,16 @@ pub(super) async fn plan_locked_statements(
     Ok(statements)
 }
 
-/// Detaches the day, and fails if the inbox has another partition. The parent is dropped next, and
-/// would take that partition with it.
-fn detach_only_day_sql(parent: &Parent, day: &Relation) -> Sql {
+/// Detaches the partition, and fails if the inbox has another one. The parent is dropped
+/// next, and would take that partition with it.
+fn detach_only_partition_sql(parent: &Parent, partition: &Relation) -> Sql {
     sql!(
-        "alter table {table} detach partition {day};
+        "alter table {table} detach partition {partition};
 if exists (select from pg_inherits where inhparent = {oid}) then
   raise 'another session has attached a partition';
 end if",
         table = parent.name,
-        day = day.name,
+        partition = partition.name,
         oid = parent.oid,
     )
 }
@@ -101,12 +101,12 @@ fn rename_index_sql(index: &QualifiedName, name: &Identifier) -> Sql {
     sql!("alter index {index} rename to {name}", index, name)
 }
 
-/// Drops the parent, and gives its name and its sequences to the day. The day loses its grants and
-/// the column `inbox_day`.
-fn replace_parent_sql(table: &QualifiedName, day: &QualifiedName) -> Vec<Sql> {
+/// Drops the parent, and gives its name and its sequences to the partition. The partition loses its
+/// grants and the column `inbox_day`.
+fn replace_parent_sql(table: &QualifiedName, partition: &QualifiedName) -> Vec<Sql> {
     let in_transit = table.sibling(IN_TRANSIT);
     vec![
-        rename_table_sql(day, &in_transit),
+        rename_table_sql(partition, &in_transit),
         move_sequences_sql(table, &in_transit),
         sql!("drop table {table}", table),
         rename_table_sql(&in_transit, table),
@@ -115,13 +115,13 @@ fn replace_parent_sql(table: &QualifiedName, day: &QualifiedName) -> Vec<Sql> {
     ]
 }
 
-/// Resets the day's storage parameters and sets the expected ones. Empty if neither has any.
+/// Resets the partition's storage parameters and sets the expected ones. Empty if neither has any.
 fn replace_storage_parameters_sql(table: &QualifiedName, expected: &Expected) -> Vec<Sql> {
     // A name such as `toast.autovacuum_enabled` is quoted part by part.
     let parameter =
         |name: &str| Sql::join(name.split('.').map(|part| Identifier(part.into())), ".");
     let mut changes = Vec::new();
-    for (name, _) in expected.day.storage_parameters() {
+    for (name, _) in expected.partition.storage_parameters() {
         changes.push(sql!("reset ({name})", name = parameter(name)));
     }
     for (name, value) in expected.table.storage_parameters() {
@@ -139,7 +139,7 @@ fn replace_storage_parameters_sql(table: &QualifiedName, expected: &Expected) ->
 }
 
 /// Sets the parts that only an ordinary table can have, and that need no new index. It first resets
-/// the day's `cluster on` and replica identity, because their defaults have no part.
+/// the partition's `cluster on` and replica identity, because their defaults have no part.
 fn set_recorded_parts_sql(table: &QualifiedName, expected: &Expected) -> Vec<Sql> {
     let mut statements = vec![sql!(
         "alter table {table} set without cluster, replica identity default",

@@ -1,5 +1,6 @@
 //! Finds the rows that cannot move into one table. A further unique key of an inbox holds within a
-//! day only, and a constraint that is `not valid` is checked for the first time when a row moves.
+//! partition only, and a constraint that is `not valid` is checked for the first time when a row
+//! moves.
 
 use serde::Deserialize;
 
@@ -24,8 +25,8 @@ struct UniqueKey {
     has_equal_nulls: bool,
 }
 
-/// Finds rows of different days that would violate a unique key of the target. Returns a few
-/// examples for each key, as findings. It reads all days.
+/// Finds rows of different partitions that would violate a unique key of the target. Returns a few
+/// examples for each key, as findings. It reads all partitions.
 pub(super) async fn check_unique_keys(
     session: &mut Session,
     inbox: &Inbox,
@@ -111,13 +112,13 @@ async fn count_broken_rows(
     condition: &str,
 ) -> Result<i64> {
     let mut rows = 0;
-    for day in inbox.parent.attached() {
-        if target.keeps(&day.name) {
+    for partition in inbox.parent.attached() {
+        if target.keeps(&partition.name) {
             continue;
         }
         let query = sql!(
-            "select to_json(count(*)) from {day} where not ({condition})",
-            day = day.name,
+            "select to_json(count(*)) from {partition} where not ({condition})",
+            partition = partition.name,
             condition = Sql::from_catalog(condition),
         );
         rows += scan_limit::fetch_json::<i64>(session, &inbox.parent, query).await?;

@@ -14,30 +14,30 @@ use crate::service::{
 /// For the estimate. It is a tenth of what docs/benchmarks.md has measured, for a busy server.
 const ROWS_PER_SECOND: i64 = 5_000;
 
-/// The rows that are in other days than the one that becomes the ordinary table.
+/// The rows that are in other partitions than the one that becomes the ordinary table.
 #[derive(Deserialize)]
 pub(super) struct Moves {
     pub(super) rows: i64,
-    /// The size of those days, with their indexes.
+    /// The size of those partitions, with their indexes.
     bytes: i64,
 }
 
 impl Moves {
-    /// Counts the rows that must move. It scans every day but the target.
+    /// Counts the rows that must move. It scans every partition but the target.
     pub(super) async fn count(
         session: &mut Session,
         inbox: &Inbox,
         target: &Target<'_>,
     ) -> Result<Self> {
-        // This row keeps the query valid, and its sums zero, if there is no other day.
+        // This row keeps the query valid, and its sums zero, if there is no other partition.
         let mut sizes = vec![sql!("select 0, 0")];
-        for day in inbox.parent.attached() {
-            if !target.keeps(&day.name) {
+        for partition in inbox.parent.attached() {
+            if !target.keeps(&partition.name) {
                 sizes.push(sql!(
                     "select count(*), (select sum(pg_total_relation_size(relid))
-                       from pg_partition_tree({oid}::oid::regclass)) from {day}",
-                    oid = day.oid,
-                    day = day.name
+                       from pg_partition_tree({oid}::oid::regclass)) from {partition}",
+                    oid = partition.oid,
+                    partition = partition.name
                 ));
             }
         }

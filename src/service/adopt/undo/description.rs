@@ -115,11 +115,11 @@ pub(super) enum Kind {
 /// What the last step of an undo does about the parts of one kind.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Treatment {
-    /// It sets them as they are expected, whatever the day has.
+    /// It sets them as they are expected, whatever the partition has.
     Replaced,
-    /// It creates the expected ones, and leaves those that the day has.
+    /// It creates the expected ones, and leaves those that the partition has.
     Added,
-    /// It leaves them as the day has them.
+    /// It leaves them as the partition has them.
     Kept,
 }
 

@@ -12,7 +12,7 @@ use crate::service::{
     postgres::Session,
 };
 
-/// The storage parameters that inboxd sets on the days that it creates.
+/// The storage parameters that inboxd sets on the partitions that it creates.
 const OWN_PARAMETERS: [&str; 2] = ["autovacuum_vacuum_insert_threshold", "vacuum_truncate"];
 
 /// The definition of the replica identity that sends whole rows.
@@ -21,14 +21,14 @@ const FULL: Option<&str> = Some("full");
 /// The longest name that PostgreSQL stores.
 const MAX_NAME_BYTES: usize = 63;
 
-/// What one day must become.
+/// What one partition must become.
 pub(super) struct Expected {
     /// The ordinary table.
     pub(super) table: Description,
     /// The inbox as it is.
     pub(super) inbox: Description,
-    /// The day as it is.
-    pub(super) day: Description,
+    /// The partition as it is.
+    pub(super) partition: Description,
     /// See [`Original::implied_keys`].
     pub(super) implied_keys: Vec<String>,
     /// Whether the adoption has recorded an ordinary table.
@@ -48,21 +48,24 @@ enum FullSetBy {
 }
 
 impl Expected {
-    /// Reads the inbox, the day and the record of the adoption, and derives the ordinary table from
-    /// them. Without a record, the table gets the keys of the day.
+    /// Reads the inbox, the partition and the record of the adoption, and derives the ordinary
+    /// table from them. Without a record, the table gets the keys of the partition.
     pub(super) async fn read(
         session: &mut Session,
         parent: &Parent,
         partition: &Relation,
     ) -> Result<Self> {
         let inbox = Description::read(session, parent.oid).await?;
-        let day = Description::read(session, partition.oid).await?;
+        let current = Description::read(session, partition.oid).await?;
         let original = Original::read(session, parent, &inbox).await?;
 
         let is_recorded = original.is_some();
         let (recorded, implied_keys) = match original {
             Some(original) => (original.parts, original.implied_keys),
-            None => (keys_of_day(&day, &partition.name, &parent.name), Vec::new()),
+            None => (
+                keys_of_partition(&current, &partition.name, &parent.name),
+                Vec::new(),
+            ),
         };
         // A run sets the identity `full` if the inbox is published under its own name.
         let is_published_via_root = parent
@@ -77,11 +80,12 @@ impl Expected {
         let mut table = merge_descriptions(&inbox, &recorded, full_set_by);
 
         let parameters = if partition.is_adopted() {
-            // The day is the old table itself, so it has its parameters and any later change.
-            day.sole_definition(Kind::StorageParameters)
+            // The partition is the old table itself, so it has its parameters and any later change.
+            current
+                .sole_definition(Kind::StorageParameters)
                 .map(String::from)
         } else {
-            merge_storage_parameters(&recorded, &day)
+            merge_storage_parameters(&recorded, &current)
         };
         table.replace_sole_definition(Kind::StorageParameters, parameters);
 
@@ -91,7 +95,7 @@ impl Expected {
             is_identity_uncertain: uses_index || (is_full(&inbox) && !is_full(&recorded)),
             table,
             inbox,
-            day,
+            partition: current,
             implied_keys,
             is_recorded,
         })
@@ -160,14 +164,14 @@ fn merge_descriptions(
 }
 
 /// The keys for an inbox without a record: `inbox_2027_03_01_pkey` becomes `inbox_pkey`.
-fn keys_of_day(
-    day: &Description,
-    day_name: &QualifiedName,
+fn keys_of_partition(
+    partition: &Description,
+    partition_name: &QualifiedName,
     inbox_name: &QualifiedName,
 ) -> Description {
     let mut keys = Description::default();
-    for mut key in day.of_kind(Kind::Key).cloned() {
-        if let Some(suffix) = key.name.strip_prefix(&day_name.name) {
+    for mut key in partition.of_kind(Kind::Key).cloned() {
+        if let Some(suffix) = key.name.strip_prefix(&partition_name.name) {
             let room = MAX_NAME_BYTES - suffix.len();
             let prefix = &inbox_name.name[..inbox_name.name.floor_char_boundary(room)];
             key.name = format!("{prefix}{suffix}");
@@ -179,11 +183,12 @@ fn keys_of_day(
 
 /// Returns the table's list of storage parameters, or `None` if it gets none.
 ///
-/// An inbox has no storage parameters, so an operator changes them on its days. The table gets the
-/// recorded ones in their order, with the values of the day, and then the day's further ones.
-fn merge_storage_parameters(recorded: &Description, day: &Description) -> Option<String> {
+/// An inbox has no storage parameters, so an operator changes them on its partitions. The table
+/// gets the recorded ones in their order, with the values of the partition, and then the
+/// partition's further ones.
+fn merge_storage_parameters(recorded: &Description, partition: &Description) -> Option<String> {
     let mut parameters = recorded.storage_parameters();
-    for (name, value) in day.storage_parameters() {
+    for (name, value) in partition.storage_parameters() {
         if OWN_PARAMETERS.contains(&name) {
             continue;
         }
@@ -238,12 +243,12 @@ mod tests {
     #[test]
     fn the_table_gets_the_storage_parameters_of_the_operator_and_not_ours() {
         let recorded = "vacuum_truncate=true, fillfactor=80, toast.vacuum_truncate=false";
-        let day = "vacuum_truncate=false, autovacuum_vacuum_insert_threshold=-1, \
+        let partition = "vacuum_truncate=false, autovacuum_vacuum_insert_threshold=-1, \
                    parallel_workers=2, fillfactor=70";
         let describe = |list| Description::of(&[(Kind::StorageParameters, "", list)]);
 
         assert_eq!(
-            merge_storage_parameters(&describe(recorded), &describe(day)).unwrap(),
+            merge_storage_parameters(&describe(recorded), &describe(partition)).unwrap(),
             "vacuum_truncate=true, fillfactor=70, parallel_workers=2, toast.vacuum_truncate=false"
         );
     }

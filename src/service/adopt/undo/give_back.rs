@@ -21,22 +21,26 @@ use crate::service::{
 pub(super) struct GiveBack<'a> {
     undo: &'a Undo,
     inbox: &'a Inbox,
-    day: &'a Relation,
+    partition: &'a Relation,
 }
 
 impl<'a> GiveBack<'a> {
-    /// Fails unless the pinned day is the only one.
+    /// Fails unless the pinned partition is the only one.
     pub(super) fn new(undo: &'a Undo, inbox: &'a Inbox) -> Result<Self> {
-        if let [day] = inbox.parent.partitions.as_slice()
+        if let [partition] = inbox.parent.partitions.as_slice()
             && inbox.is_pinned()
         {
-            return Ok(Self { undo, inbox, day });
+            return Ok(Self {
+                undo,
+                inbox,
+                partition,
+            });
         }
         let message = format!("{} was changed while the undo was running", inbox.name());
         Err(Error::new(ErrorKind::Refused, message))
     }
 
-    /// Makes the day the ordinary table, and retries while the inbox is busy. Returns the
+    /// Makes the partition the ordinary table, and retries while the inbox is busy. Returns the
     /// differences that the operator has accepted.
     pub(super) async fn apply(&self, session: &mut Session) -> Result<Vec<Difference>> {
         let parent = &self.inbox.parent;
@@ -58,7 +62,7 @@ impl<'a> GiveBack<'a> {
         let parent = &self.inbox.parent;
         let source = Source::read(session, parent).await?;
         let locked =
-            carry_over::plan_locked_statements(session, parent, self.day, expected).await?;
+            carry_over::plan_locked_statements(session, parent, self.partition, expected).await?;
         let comparison = Comparison::prepare(session).await?;
 
         let keep_while = keep_while::function_name(&self.inbox.object_names(), &self.inbox.stored);
@@ -82,7 +86,7 @@ impl<'a> GiveBack<'a> {
             ending.push(membership.add_table_sql(&parent.name));
         }
         if !self.undo.accepts_differences {
-            ending.push(comparison.require_result_sql(self.day, &expected.table));
+            ending.push(comparison.require_result_sql(self.partition, &expected.table));
         }
         Ok(step)
     }
@@ -110,7 +114,7 @@ impl retries::Attempt for GiveBack<'_> {
     type Output = Vec<Difference>;
 
     async fn attempt(&self, session: &mut Session) -> Result<Vec<Difference>> {
-        let expected = Expected::read(session, &self.inbox.parent, self.day).await?;
+        let expected = Expected::read(session, &self.inbox.parent, self.partition).await?;
         let step = self.plan_step(session, &expected).await?;
         match session.execute(&step.script).await {
             Ok(()) => {}
@@ -125,7 +129,7 @@ impl retries::Attempt for GiveBack<'_> {
             // The transaction has compared the result itself, and found no difference.
             return Ok(Vec::new());
         }
-        let actual = Description::read(session, self.day.oid).await?;
+        let actual = Description::read(session, self.partition.oid).await?;
         Ok(expected.table.differences(&actual))
     }
 }
@@ -153,10 +157,10 @@ impl Comparison {
         self.compare_or_raise_sql(inbox.oid, expected, sql!("serialization_failure"))
     }
 
-    /// Returns a statement that fails with [`ErrorKind::TableDiffers`] unless the day has become
-    /// the expected table.
-    fn require_result_sql(&self, day: &Relation, expected: &Description) -> Sql {
-        self.compare_or_raise_sql(day.oid, expected, sql!("sqlstate 'IX010'"))
+    /// Returns a statement that fails with [`ErrorKind::TableDiffers`] unless the partition has
+    /// become the expected table.
+    fn require_result_sql(&self, partition: &Relation, expected: &Description) -> Sql {
+        self.compare_or_raise_sql(partition.oid, expected, sql!("sqlstate 'IX010'"))
     }
 
     /// A statement that raises the PL/pgSQL `condition` unless the table has the expected parts.

@@ -1,4 +1,4 @@
-//! Gives a day the keys that the table had before its adoption. A key is recognised by its
+//! Gives a partition the keys that the table had before its adoption. A key is recognised by its
 //! definition, such as `primary key USING btree (id)`, and never by its name.
 
 use super::{
@@ -13,7 +13,7 @@ use crate::service::{
 /// A name has at most 63 bytes. This leaves room for a suffix such as `_key_1234`.
 const MAX_STEM_BYTES: usize = 54;
 
-/// The keys that an empty day loses and gets.
+/// The keys that an empty partition loses and gets.
 #[derive(Debug, Default)]
 pub(super) struct KeyChanges {
     dropped: Vec<Part>,
@@ -21,21 +21,22 @@ pub(super) struct KeyChanges {
 }
 
 impl KeyChanges {
-    /// Plans the changes by these rules. There are none if the day has the right keys already.
+    /// Plans the changes by these rules. There are none if the partition has the right keys
+    /// already.
     ///
     /// 1. An old key comes back if it has held all the time: it contains the messages' key, or the
-    ///    day has the same index. One that an operator has removed would skip new messages.
-    /// 2. The day loses the indexes that those replace, and its own on the messages' key.
+    ///    partition has the same index. One that an operator has removed would skip new messages.
+    /// 2. The partition loses the indexes that those replace, and its own on the messages' key.
     pub(super) fn plan(expected: &Expected, partition: &Relation, key: &Key) -> Self {
         let has_same_index = |keys: &Description, wanted: &Part| {
             keys.of_kind(Kind::Key)
                 .any(|other| index_definition(other) == index_definition(wanted))
         };
         let created = expected.table.of_kind(Kind::Key).filter(|old| {
-            expected.implied_keys.contains(&old.name) || has_same_index(&expected.day, old)
+            expected.implied_keys.contains(&old.name) || has_same_index(&expected.partition, old)
         });
         let message_key_index = key.find_index(&partition.unique_indexes);
-        let dropped = expected.day.of_kind(Kind::Key).filter(|own| {
+        let dropped = expected.partition.of_kind(Kind::Key).filter(|own| {
             message_key_index.is_some_and(|index| index.name.name == own.name)
                 || has_same_index(&expected.table, own)
         });
@@ -44,7 +45,7 @@ impl KeyChanges {
             dropped: dropped.cloned().collect(),
             created: created.cloned().collect(),
         };
-        if comparable_definitions(&changes.dropped, &expected.day)
+        if comparable_definitions(&changes.dropped, &expected.partition)
             == comparable_definitions(&changes.created, &expected.table)
         {
             return Self::default();
@@ -56,28 +57,33 @@ impl KeyChanges {
         self.dropped.is_empty() && self.created.is_empty()
     }
 
-    /// The day as it will be after these changes.
+    /// The partition as it will be after these changes.
     pub(super) fn preview(&self, expected: &Expected) -> Description {
-        let mut day = expected.day.clone();
-        day.remove_where(|part| belongs_to_any(part, &self.dropped));
+        let mut partition = expected.partition.clone();
+        partition.remove_where(|part| belongs_to_any(part, &self.dropped));
         for part in expected.table.parts() {
             if belongs_to_any(part, &self.created) {
-                day.set(part.clone());
+                partition.set(part.clone());
             }
         }
-        day
+        partition
     }
 
-    /// The statement that applies the changes to a day. It fails if the day has rows.
-    pub(super) fn apply_sql(&self, expected: &Expected, day: &QualifiedName, key: &Key) -> Sql {
+    /// The statement that applies the changes to a partition. It fails if the partition has rows.
+    pub(super) fn apply_sql(
+        &self,
+        expected: &Expected,
+        partition: &QualifiedName,
+        key: &Key,
+    ) -> Sql {
         let mut changes: Vec<Sql> = self
             .dropped
             .iter()
-            .map(|own| drop_key_sql(day, own))
+            .map(|own| drop_key_sql(partition, own))
             .collect();
         for (number, old) in (1..).zip(&self.created) {
-            let index = day.sibling(temporary_name(day, number));
-            changes.extend(create_key_sql(day, &index, old));
+            let index = partition.sibling(temporary_name(partition, number));
+            changes.extend(create_key_sql(partition, &index, old));
             // A tablespace that is gone or forbidden is skipped. The last step reports that as a
             // difference.
             if let Some(tablespace) = expected.table.definition(Kind::IndexTablespace, &old.name) {
@@ -92,18 +98,18 @@ exception when insufficient_privilege or undefined_object then end",
 
         sql!(
             sql_file!("adopt/restore_keys"),
-            day,
-            day_name = day.quoted(),
+            partition,
+            partition_name = partition.quoted(),
             changes = Sql::join(changes, ";\n"),
             key = key.names(),
         )
     }
 }
 
-/// Pairs each key of the expected table with an equal key of the day, and returns the renames that
-/// give the day's keys the expected names. A key that has its name already keeps it.
-pub(super) fn plan_renames(table: &Description, day: &Description) -> Vec<Rename> {
-    let mut unmatched: Vec<&Part> = day.of_kind(Kind::Key).collect();
+/// Pairs each key of the expected table with an equal key of the partition, and returns the renames
+/// that give the partition's keys the expected names. A key that has its name already keeps it.
+pub(super) fn plan_renames(table: &Description, partition: &Description) -> Vec<Rename> {
+    let mut unmatched: Vec<&Part> = partition.of_kind(Kind::Key).collect();
     let mut wanted: Vec<&Part> = table.of_kind(Kind::Key).collect();
     // Keys that have their name already go first, so that no equal key takes their index.
     wanted.sort_by_key(|key| !unmatched.contains(key));
@@ -160,27 +166,31 @@ fn constraint_keywords_sql(key: &Part) -> Option<Sql> {
     }
 }
 
-fn drop_key_sql(day: &QualifiedName, key: &Part) -> Sql {
+fn drop_key_sql(partition: &QualifiedName, key: &Part) -> Sql {
     if constraint_keywords_sql(key).is_some() {
         let name = Identifier(key.name.clone());
-        sql!("alter table {day} drop constraint {name}", day, name)
+        sql!(
+            "alter table {partition} drop constraint {name}",
+            partition,
+            name
+        )
     } else {
-        sql!("drop index {index}", index = day.sibling(&key.name))
+        sql!("drop index {index}", index = partition.sibling(&key.name))
     }
 }
 
-fn create_key_sql(day: &QualifiedName, index: &QualifiedName, key: &Part) -> Vec<Sql> {
+fn create_key_sql(partition: &QualifiedName, index: &QualifiedName, key: &Part) -> Vec<Sql> {
     let name = Identifier(index.name.clone());
     let mut statements = vec![sql!(
-        "create unique index {name} on {day} {definition}",
+        "create unique index {name} on {partition} {definition}",
         name,
-        day,
+        partition,
         definition = Sql::from_catalog(index_definition(key)),
     )];
     if let Some(constraint) = constraint_keywords_sql(key) {
         statements.push(sql!(
-            "alter table {day} add constraint {name} {constraint} using index {name}",
-            day,
+            "alter table {partition} add constraint {name} {constraint} using index {name}",
+            partition,
             name,
             constraint
         ));
@@ -188,11 +198,11 @@ fn create_key_sql(day: &QualifiedName, index: &QualifiedName, key: &Part) -> Vec
     statements
 }
 
-/// The name of a key until the day becomes the ordinary table.
-fn temporary_name(day: &QualifiedName, number: u32) -> String {
-    // The date is at the end of the day's name, so a long name loses its start.
-    let start = day
+/// The name of a key until the partition becomes the ordinary table.
+fn temporary_name(partition: &QualifiedName, number: u32) -> String {
+    // The date is at the end of the partition's name, so a long name loses its start.
+    let start = partition
         .name
-        .ceil_char_boundary(day.name.len().saturating_sub(MAX_STEM_BYTES));
-    format!("{}_key_{number}", &day.name[start..])
+        .ceil_char_boundary(partition.name.len().saturating_sub(MAX_STEM_BYTES));
+    format!("{}_key_{number}", &partition.name[start..])
 }

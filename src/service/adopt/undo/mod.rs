@@ -1,11 +1,11 @@
 //! `inboxd adopt --undo`: makes an ordinary table of an inbox, at any time, while consumers work.
 //!
-//! 1. The inbox is pinned to one day, which takes all new rows from then on.
-//! 2. The rows of each other day move there, and the empty day is dropped.
+//! 1. The inbox is pinned to one partition, which takes all new rows from then on.
+//! 2. The rows of each other partition move there, and the empty partition is dropped.
 //! 3. The one remaining partition takes the place of the inbox, if it then is what is expected.
 //!
-//! The guard stays on until the last step, so the inbox is exact throughout. The pin is part of the
-//! guard's state, so an interrupted undo can be run again or cancelled.
+//! The guard stays on until the last step, so the message key stays unique throughout. The pin is
+//! part of the guard's state, so an interrupted undo can be run again or cancelled.
 
 mod carry_over;
 mod clashes;
@@ -43,8 +43,8 @@ use crate::service::{
     inbox::{Defect, Inbox, Parent, Partition, QualifiedName, Stage, Trigger},
     plan::{self, Action},
     postgres::{
-        Role, Session, Sql, WaitsFor, advisory_locks, catalog, guard::Guard, retries, sql, steps,
-        store,
+        Role, Session, Sql, WaitsFor, advisory_locks, catalog, guard::Guard, retries, run_lock,
+        sql, steps, store,
     },
     run::{self, Context, record},
 };
@@ -53,7 +53,7 @@ const PREPARED_STATEMENTS: &str = "The table loses the column inbox_day. A prepa
     `select *` or `returning *` then fails with SQLSTATE 0A000 until it is prepared again, for \
     example after the client reconnects.";
 
-/// An attempt to detach a day waits 2 seconds for the transactions that use the inbox.
+/// An attempt to detach a partition waits 2 seconds for the transactions that use the inbox.
 const DROP_RETRIES: usize = 9;
 
 pub(crate) struct Undo {
@@ -87,7 +87,7 @@ impl Undo {
         let table = catalog::table(session, &self.name).await?;
         let mut report = Report::default();
         report.add(refusals::check_can_be_undone(&table));
-        // A table without a guard has no days, so the checks below do not apply to it.
+        // A table without a guard has no partitions, so the checks below do not apply to it.
         if !table.is_guarded() || !report.is_ready() {
             return Ok(report);
         }
@@ -105,7 +105,7 @@ impl Undo {
             report.add([refusals::explain_missing_target()]);
             return Ok(report);
         };
-        report.add(refusals::check_day_dependents(session, &inbox, &target).await?);
+        report.add(refusals::check_partition_dependents(session, &inbox, &target).await?);
         report.add(refusals::check_differences(session, self, &inbox, &target).await?);
         self.assess_moves(session, &inbox, &source, &target, &mut report)
             .await?;
@@ -140,7 +140,8 @@ impl Undo {
         Ok(Some(format!("{} is not an inbox. {effect}.", self.name)))
     }
 
-    /// Adds the cost of the rows that must move, and what stands in their way. It reads all days.
+    /// Adds the cost of the rows that must move, and what stands in their way. It reads all
+    /// partitions.
     async fn assess_moves(
         &self,
         session: &mut Session,
@@ -208,13 +209,13 @@ impl Undo {
         }
     }
 
-    /// Removes all days but the pinned one, and makes that one the ordinary table.
+    /// Removes all partitions but the pinned one, and makes that one the ordinary table.
     async fn finish_after_pin(
         &self,
         session: &mut Session,
         progress: &impl Fn(&str),
     ) -> Result<Undone> {
-        let inbox = self.remove_other_days(session, progress).await?;
+        let inbox = self.remove_other_partitions(session, progress).await?;
 
         progress(&format!("make {} an ordinary table", self.name));
         let differences = GiveBack::new(self, &inbox)?.apply(session).await?;
@@ -266,7 +267,7 @@ impl Undo {
             return Err(Error::not_found(message));
         }
 
-        // A day that the undo has detached but not dropped is attached again by the next run.
+        // A partition that the undo has detached but not dropped is attached again by the next run.
         let mut guard = Guard::load(session, &self.name).await?;
         guard
             .change(session, |state| state.is_pinned = false)
@@ -274,14 +275,14 @@ impl Undo {
 
         let event = self.event_sql(format!("cancel the undo of {}", self.name));
         store::write(session, vec![event]).await?;
-        advisory_locks::release_run_lock(session).await
+        run_lock::release(session).await
     }
 
-    /// Sends all new rows to one day, unless an earlier undo has done that.
+    /// Sends all new rows to one partition, unless an earlier undo has done that.
     async fn pin_inbox(&self, session: &mut Session, progress: &impl Fn(&str)) -> Result<()> {
         let mut inbox = self.lock_and_observe(session).await?;
         if Pin::choose(session, &inbox).await?.is_none() {
-            advisory_locks::release_run_lock(session).await?;
+            run_lock::release(session).await?;
             progress(
                 "perform a maintenance run first, to repair the guard trigger or to create a \
                  partition",
@@ -305,7 +306,7 @@ impl Undo {
             progress(&step.title);
             step.apply(session, &inbox.parent).await?;
         }
-        advisory_locks::release_run_lock(session).await
+        run_lock::release(session).await
     }
 
     /// Does a maintenance run, which has a connection of its own, while `session` stays idle.
@@ -319,46 +320,51 @@ impl Undo {
         Ok(())
     }
 
-    /// Empties and drops every day but the pinned one. Returns the inbox as it is afterwards, and
-    /// keeps the run lock, so that no run changes it before the last step.
-    async fn remove_other_days(
+    /// Empties and drops every partition but the pinned one. Returns the inbox as it is afterwards,
+    /// and keeps the run lock, so that no run changes it before the last step.
+    async fn remove_other_partitions(
         &self,
         session: &mut Session,
         progress: &impl Fn(&str),
     ) -> Result<Inbox> {
         loop {
             let inbox = self.lock_and_observe(session).await?;
-            let Some(&day) = pin::other_days(&inbox).first() else {
+            let Some(&partition) = pin::other_partitions(&inbox).first() else {
                 return Ok(inbox);
             };
             // The move can take hours, and the other inboxes need their runs meanwhile.
-            advisory_locks::release_run_lock(session).await?;
+            run_lock::release(session).await?;
 
-            if day.stage == Stage::Attached {
-                move_rows::move_all_rows(session, &inbox, day, progress).await?;
+            if partition.stage == Stage::Attached {
+                move_rows::move_all_rows(session, &inbox, partition, progress).await?;
             }
-            progress(&format!("drop the empty partition {}", day.name));
-            self.drop_empty_day(session, &inbox.parent, day).await?;
+            progress(&format!("drop the empty partition {}", partition.name));
+            self.drop_empty_partition(session, &inbox.parent, partition)
+                .await?;
         }
     }
 
-    /// Removes a day as a run does, so that no insert waits. It tries again while the day is busy.
-    async fn drop_empty_day(
+    /// Removes a partition as a run does, so that no insert waits. It tries again while the
+    /// partition is busy.
+    async fn drop_empty_partition(
         &self,
         session: &mut Session,
         parent: &Parent,
-        day: &Partition,
+        partition: &Partition,
     ) -> Result<()> {
-        let removal = Removal { undo: self, day };
+        let removal = Removal {
+            undo: self,
+            partition,
+        };
         let result =
             retries::while_busy(session, &removal, parent, WaitsFor::Users, DROP_RETRIES).await;
-        result.map_err(|error| error.context(format!("drop {}", day.name)))
+        result.map_err(|error| error.context(format!("drop {}", partition.name)))
     }
 
     /// Takes the run lock, which the caller must release, and returns the inbox as it is now. It
-    /// also stores the inbox's days, so that a detached one is found again.
+    /// also stores the inbox's partitions, so that a detached one is found again.
     async fn lock_and_observe(&self, session: &mut Session) -> Result<Inbox> {
-        advisory_locks::acquire_run_lock(session).await?;
+        run_lock::acquire(session).await?;
         let observation = self.context.observe(session).await?;
         record::store_observation(session, &self.context, &observation).await?;
         observation.only_inbox(&self.context.scope)
@@ -370,10 +376,11 @@ impl Undo {
     }
 }
 
-/// The removal of an emptied day. Each attempt observes again, because a detach may be pending.
+/// The removal of an emptied partition. Each attempt observes again, because a detach may be
+/// pending.
 struct Removal<'a> {
     undo: &'a Undo,
-    day: &'a Partition,
+    partition: &'a Partition,
 }
 
 impl retries::Attempt for Removal<'_> {
@@ -381,16 +388,19 @@ impl retries::Attempt for Removal<'_> {
 
     async fn attempt(&self, session: &mut Session) -> Result<()> {
         let inbox = self.undo.lock_and_observe(session).await?;
-        let result = detach_and_drop(session, &inbox, &self.day.name).await;
-        advisory_locks::release_run_lock(session).await?;
+        let result = detach_and_drop(session, &inbox, &self.partition.name).await;
+        run_lock::release(session).await?;
         result
     }
 }
 
-/// Goes on with the removal of a day from whatever stage it has reached.
+/// Goes on with the removal of a partition from whatever stage it has reached.
 async fn detach_and_drop(session: &mut Session, inbox: &Inbox, name: &QualifiedName) -> Result<()> {
-    let days = pin::other_days(inbox);
-    let Some(day) = days.into_iter().find(|day| day.name == *name) else {
+    let partitions = pin::other_partitions(inbox);
+    let Some(partition) = partitions
+        .into_iter()
+        .find(|partition| partition.name == *name)
+    else {
         return Ok(());
     };
 
@@ -398,17 +408,19 @@ async fn detach_and_drop(session: &mut Session, inbox: &Inbox, name: &QualifiedN
     if let Some(step) = plan::store_policy(inbox) {
         steps::apply(session, &step.action, inbox).await?;
     }
-    match day.stage {
-        Stage::Attached => steps::apply(session, &Action::Detach(day.into()), inbox).await?,
-        Stage::Detaching(_) => steps::apply(session, &Action::Finalize(day.into()), inbox).await?,
+    match partition.stage {
+        Stage::Attached => steps::apply(session, &Action::Detach(partition.into()), inbox).await?,
+        Stage::Detaching(_) => {
+            steps::apply(session, &Action::Finalize(partition.into()), inbox).await?
+        }
         Stage::Detached(_) | Stage::Gone => {}
     }
 
-    // A load that bypasses the guard can add rows to any day. They move in the next round.
+    // A load that bypasses the guard can add rows to any partition. They move in the next round.
     let attach_or_drop = if pin::has_rows(session, inbox, name).await? {
-        Action::Attach(day.into())
+        Action::Attach(partition.into())
     } else {
-        Action::Drop(day.into())
+        Action::Drop(partition.into())
     };
     steps::apply(session, &attach_or_drop, inbox).await
 }

@@ -1,4 +1,5 @@
-//! The long step of an undo: moves the rows of one day to the pinned day, in small transactions.
+//! The long step of an undo: moves the rows of one partition to the pinned one, in small
+//! transactions.
 //!
 //! A consumer that delivers or updates one of these messages waits for one such transaction. So
 //! their size adapts until each takes about 15 ms. `sql/adopt/move_rows.sql` has the SQL.
@@ -33,7 +34,8 @@ const GROWTH_DIVISOR: u32 = 4;
 /// Each row takes one place in the server's lock table, which consumers need too.
 const MAX_BATCH_ROWS: u32 = 256;
 
-/// A batch searches at most this many pages, so that it holds no lock while it reads a whole day.
+/// A batch searches at most this many pages, so that it holds no lock while it reads a whole
+/// partition.
 const MAX_BATCH_PAGES: u32 = 64;
 
 /// The undo gives up if rows are left, and it has moved none for this long.
@@ -62,7 +64,8 @@ impl fmt::Display for Address {
     }
 }
 
-/// A table that stores rows of a day. That is the day itself, unless it has partitions of its own.
+/// A table that stores rows of a partition. That is the partition itself, unless it has partitions
+/// of its own.
 #[derive(Deserialize)]
 struct Leaf {
     name: QualifiedName,
@@ -79,37 +82,38 @@ struct Batch {
     last: Option<Address>,
 }
 
-/// Moves rows until the day has none. Rows that consumers are using are visited again. Fails if
-/// rows are left and none has moved for [`MAX_STANDSTILL`].
+/// Moves rows until the partition has none. Rows that consumers are using are visited again. Fails
+/// if rows are left and none has moved for [`MAX_STANDSTILL`].
 pub(super) async fn move_all_rows(
     session: &mut Session,
     inbox: &Inbox,
-    day: &Partition,
+    partition: &Partition,
     progress: &impl Fn(&str),
 ) -> Result<()> {
-    // Without a guard there is no pinned day to move to, and `pin::other_days` lists no day.
+    // Without a guard there is no pinned partition to move to, and `pin::other_partitions` lists
+    // none.
     let Some(guard) = &inbox.guard else {
         return Ok(());
     };
-    if !has_rows(session, inbox, &day.name).await? {
+    if !has_rows(session, inbox, &partition.name).await? {
         return Ok(());
     }
 
-    progress(&format!("move the rows of {}", day.name));
-    let mut mover = Mover::new(inbox, guard, day);
+    progress(&format!("move the rows of {}", partition.name));
+    let mut mover = Mover::new(inbox, guard, partition);
     let mut wait = Wait::begin();
     loop {
-        for leaf in read_leaves(session, day).await? {
+        for leaf in read_leaves(session, partition).await? {
             mover.move_rows_of_leaf(session, &leaf, progress).await?;
         }
-        if !has_rows(session, inbox, &day.name).await? {
+        if !has_rows(session, inbox, &partition.name).await? {
             return Ok(());
         }
         if mover.last_move.elapsed() > MAX_STANDSTILL {
             let message = format!(
                 "no row of {} could be moved for one minute. Another transaction may have locked \
                  the remaining rows",
-                day.name
+                partition.name
             );
             return Err(Error::new(ErrorKind::Refused, message));
         }
@@ -119,12 +123,12 @@ pub(super) async fn move_all_rows(
     }
 }
 
-async fn read_leaves(session: &mut Session, day: &Partition) -> Result<Vec<Leaf>> {
+async fn read_leaves(session: &mut Session, partition: &Partition) -> Result<Vec<Leaf>> {
     let query = sql!(
         "select json_agg(json_build_object(
            'name', relid, 'pages', pg_relation_size(relid) / current_setting('block_size')::int))
-         from pg_partition_tree({day}::oid::regclass) where isleaf",
-        day = day.oid
+         from pg_partition_tree({partition}::oid::regclass) where isleaf",
+        partition = partition.oid
     );
     session.fetch_value(&Role::Login, query).await
 }
@@ -132,7 +136,7 @@ async fn read_leaves(session: &mut Session, day: &Partition) -> Result<Vec<Leaf>
 struct Mover<'a> {
     inbox: &'a Inbox,
     guard: &'a GuardState,
-    day: &'a Partition,
+    partition: &'a Partition,
     /// The most rows that the next batch moves.
     batch_rows: u32,
     moved_rows: u64,
@@ -141,11 +145,11 @@ struct Mover<'a> {
 }
 
 impl<'a> Mover<'a> {
-    fn new(inbox: &'a Inbox, guard: &'a GuardState, day: &'a Partition) -> Self {
+    fn new(inbox: &'a Inbox, guard: &'a GuardState, partition: &'a Partition) -> Self {
         Self {
             inbox,
             guard,
-            day,
+            partition,
             // The time for a row is not known yet. `next_batch_rows` lets the batches grow.
             batch_rows: 1,
             moved_rows: 0,
@@ -211,7 +215,7 @@ impl<'a> Mover<'a> {
         Ok(batch.last)
     }
 
-    /// The statement that moves one batch from between the two addresses to the pinned day.
+    /// The statement that moves one batch from between the two addresses to the pinned partition.
     fn batch_sql(&self, leaf: &Leaf, after: Address, before: Address) -> Sql {
         let key = &self.inbox.key;
         let fields = key_sql::fields(key, "stored");
@@ -232,7 +236,7 @@ impl<'a> Mover<'a> {
             size = Sql::join(sizes, " + "),
             lock = key_sql::lock_id(key, &fields, hash),
             day = self.guard.open.first_open,
-            within = partitions::within_sql(self.day.range, self.inbox),
+            within = partitions::within_sql(self.partition.range, self.inbox),
         )
     }
 }

@@ -19,7 +19,8 @@ use crate::service::{
 pub(in crate::service::adopt) struct Original {
     /// The names of the columns, in their order and quoted as in SQL.
     columns: Vec<String>,
-    /// The keys that contain the messages' key. They hold across days, although no day has them.
+    /// The keys that contain the messages' key. They hold across partitions, although no partition
+    /// has them.
     pub(super) implied_keys: Vec<String>,
     pub(super) parts: Description,
 }

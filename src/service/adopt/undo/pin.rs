@@ -1,5 +1,5 @@
-//! The first step of an undo: chooses the day that becomes the ordinary table, and pins the inbox
-//! to it.
+//! The first step of an undo: chooses the partition that becomes the ordinary table, and pins the
+//! inbox to it.
 
 use std::time::Duration;
 
@@ -20,7 +20,7 @@ pub(super) struct Target<'a> {
     pub(super) partition: &'a Relation,
     pub(super) expected: Expected,
     pub(super) key_changes: KeyChanges,
-    /// Whether it only stands for a day that a run must create first.
+    /// Whether it only stands for a partition that a run must create first.
     is_stand_in: bool,
 }
 
@@ -51,13 +51,13 @@ impl<'a> Target<'a> {
         Ok(target)
     }
 
-    /// The differences that the last step will find, as far as the day shows them already.
+    /// The differences that the last step will find, as far as the partition shows them already.
     pub(super) fn known_differences(&self) -> Vec<Difference> {
         let table = &self.expected.table;
-        let day = self.key_changes.preview(&self.expected);
-        let day = day.with_index_names(&keys::plan_renames(table, &day));
+        let partition = self.key_changes.preview(&self.expected);
+        let partition = partition.with_index_names(&keys::plan_renames(table, &partition));
 
-        let mut differences = table.differences(&day);
+        let mut differences = table.differences(&partition);
         // Leave out the differences that the last step removes itself.
         differences.retain(|difference| match difference.kind.treatment() {
             Treatment::Replaced => false,
@@ -67,14 +67,14 @@ impl<'a> Target<'a> {
         differences
     }
 
-    /// Whether `day` is the one that stays. The rows of all others move, and those days are
-    /// dropped. A stand-in keeps no day, because the real target does not exist yet.
-    pub(super) fn keeps(&self, day: &QualifiedName) -> bool {
-        !self.is_stand_in && self.partition.name == *day
+    /// Whether `partition` is the one that stays. The rows of all others move, and those partitions
+    /// are dropped. A stand-in keeps no partition, because the real target does not exist yet.
+    pub(super) fn keeps(&self, partition: &QualifiedName) -> bool {
+        !self.is_stand_in && self.partition.name == *partition
     }
 }
 
-/// The day that takes all new rows during an undo.
+/// The partition that takes all new rows during an undo.
 pub(super) struct Pin<'a> {
     day: Day,
     target: Target<'a>,
@@ -82,7 +82,8 @@ pub(super) struct Pin<'a> {
 }
 
 impl<'a> Pin<'a> {
-    /// Chooses the day to pin. Returns `None` if a run must repair the guard or create a day first.
+    /// Chooses the partition to pin. Returns `None` if a run must repair the guard or create a
+    /// partition first.
     pub(super) async fn choose(session: &mut Session, inbox: &'a Inbox) -> Result<Option<Self>> {
         if inbox.guard_defects().next().is_some() {
             return Ok(None);
@@ -90,12 +91,12 @@ impl<'a> Pin<'a> {
         Self::choose_despite_defects(session, inbox).await
     }
 
-    /// Chooses the first of these days that exists. `None` if none does.
+    /// Chooses the first of these partitions that exists. `None` if none does.
     ///
-    /// 1. The day that is pinned already.
+    /// 1. The partition that is pinned already.
     /// 2. The adopted table, as long as it has not expired, because it has all its original parts.
-    /// 3. The day that takes the rows now, unless it needs other keys.
-    /// 4. The next empty day, because keys can be built there without a wait.
+    /// 3. The partition that takes the rows now, unless it needs other keys.
+    /// 4. The next empty partition, because keys can be built there without a wait.
     async fn choose_despite_defects(
         session: &mut Session,
         inbox: &'a Inbox,
@@ -116,12 +117,12 @@ impl<'a> Pin<'a> {
             return Ok(Some(Self { day, target, state }));
         }
 
-        Self::choose_among_open_days(session, inbox, state).await
+        Self::choose_among_open_partitions(session, inbox, state).await
     }
 
-    /// Chooses the current day if it has the right keys, or else the first later open day that is
-    /// empty. `None` if there is no such day.
-    async fn choose_among_open_days(
+    /// Chooses the current partition if it has the right keys, or else the first later open
+    /// partition that is empty. `None` if there is no such partition.
+    async fn choose_among_open_partitions(
         session: &mut Session,
         inbox: &'a Inbox,
         state: &'a GuardState,
@@ -147,7 +148,8 @@ impl<'a> Pin<'a> {
         Ok(None)
     }
 
-    /// The step that pins the inbox. Its lock ensures that no insert into another day is under way.
+    /// The step that pins the inbox. Its lock ensures that no insert into another partition is
+    /// under way.
     pub(super) fn step(&self, inbox: &Inbox, lock_timeout: Duration, event: Sql) -> AdoptionStep {
         let mut guard = Guard::new(inbox, self.state.clone());
         guard.state.pin(self.day, &inbox.parent.attached_days());
@@ -155,22 +157,22 @@ impl<'a> Pin<'a> {
         before.push(event);
 
         let target = &self.target;
-        let day = &target.partition.name;
+        let partition = &target.partition.name;
         let locked = if target.key_changes.is_empty() {
             // The lock alone is needed, and `null` is the empty statement of PL/pgSQL.
             sql!("null")
         } else {
             target
                 .key_changes
-                .apply_sql(&target.expected, day, &inbox.key)
+                .apply_sql(&target.expected, partition, &inbox.key)
         };
-        let title = format!("send all new rows to {day}");
+        let title = format!("send all new rows to {partition}");
         AdoptionStep::exclusive(title, &inbox.parent, lock_timeout, before, vec![locked])
     }
 }
 
-/// The target as far as it can be known before the undo begins. A day that a run must create first
-/// will look like the newest one. `None` if the inbox has no day.
+/// The target as far as it can be known before the undo begins. A partition that a run must create
+/// first will look like the newest one. `None` if the inbox has no partition.
 pub(super) async fn likely_target<'a>(
     session: &mut Session,
     inbox: &'a Inbox,
@@ -179,8 +181,11 @@ pub(super) async fn likely_target<'a>(
         return Ok(Some(pin.target));
     }
 
-    let days = inbox.parent.attached().filter(|day| !day.is_partitioned);
-    let Some(newest) = days.max_by_key(|day| day.range()) else {
+    let partitions = inbox
+        .parent
+        .attached()
+        .filter(|partition| !partition.is_partitioned);
+    let Some(newest) = partitions.max_by_key(|partition| partition.range()) else {
         return Ok(None);
     };
     let mut target = Target::with_original_keys(session, inbox, newest).await?;
@@ -191,8 +196,9 @@ pub(super) async fn likely_target<'a>(
 /// Returns the last day of the adopted table. `None` if that table has expired, or has partitions
 /// of its own.
 fn last_day_of_adopted_table(inbox: &Inbox) -> Option<Day> {
-    let mut days = inbox.parent.attached();
-    let adopted = days.find(|day| day.is_adopted() && !day.is_partitioned)?;
+    let mut partitions = inbox.parent.attached();
+    let adopted =
+        partitions.find(|partition| partition.is_adopted() && !partition.is_partitioned)?;
     adopted.range()?.day()
 }
 
@@ -204,32 +210,35 @@ fn partition_of(inbox: &Inbox, day: Day) -> Option<&Relation> {
     })
 }
 
-/// Whether a day has a row. An emptied day is read to its end.
+/// Whether a partition has a row. An emptied partition is read to its end.
 pub(super) async fn has_rows(
     session: &mut Session,
     inbox: &Inbox,
-    day: &QualifiedName,
+    partition: &QualifiedName,
 ) -> Result<bool> {
-    let query = sql!("select to_json(exists (select from {day}))", day);
+    let query = sql!(
+        "select to_json(exists (select from {partition}))",
+        partition
+    );
     let role = Role::owner(&inbox.parent.owner);
     let limit = scan_limit::of_inbox(session, inbox).await?;
     session.fetch_json(&role, query, limit).await
 }
 
-/// The days of a pinned inbox that must still be emptied or dropped, the oldest first. One whose
-/// detach is pending comes before them, because PostgreSQL allows only one such detach.
-pub(super) fn other_days(inbox: &Inbox) -> Vec<&Partition> {
+/// The partitions of a pinned inbox that must still be emptied or dropped, the oldest first. One
+/// whose detach is pending comes before them, because PostgreSQL allows only one such detach.
+pub(super) fn other_partitions(inbox: &Inbox) -> Vec<&Partition> {
     let Some(state) = &inbox.guard else {
         return Vec::new();
     };
     let pinned = state.open.first_open.start();
 
-    let mut days: Vec<&Partition> = inbox
+    let mut partitions: Vec<&Partition> = inbox
         .partitions
         .iter()
-        .filter(|day| day.stage == Stage::Attached || day.is_removing())
-        .filter(|day| !day.range.contains(pinned))
+        .filter(|partition| partition.stage == Stage::Attached || partition.is_removing())
+        .filter(|partition| !partition.range.contains(pinned))
         .collect();
-    days.sort_by_key(|day| day.stage == Stage::Attached);
-    days
+    partitions.sort_by_key(|partition| partition.stage == Stage::Attached);
+    partitions
 }

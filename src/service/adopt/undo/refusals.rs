@@ -17,10 +17,10 @@ use crate::service::{
 
 const CREATE_AGAIN: &str = "Drop the dependent object, and create it again after the undo";
 
-/// A row of `sql/catalog/day_dependents.sql`.
+/// A row of `sql/catalog/partition_dependents.sql`.
 #[derive(Deserialize)]
-struct DayDependent {
-    day: QualifiedName,
+struct PartitionDependent {
+    partition: QualifiedName,
     name: String,
     uses_day_column: bool,
 }
@@ -47,7 +47,7 @@ pub(super) fn explain_pause(pause: &Pause) -> Finding {
     Finding::change(cause, "Run `inboxd resume`")
 }
 
-/// The objects, publications, days and missing privileges that stand in the way.
+/// The objects, publications, partitions and missing privileges that stand in the way.
 pub(super) async fn check_surroundings(
     session: &mut Session,
     inbox: &Inbox,
@@ -62,12 +62,18 @@ pub(super) async fn check_surroundings(
     for membership in &source.memberships {
         findings.extend(refusals::check_may_alter_publication(table, membership));
     }
-    findings.extend(inbox.partitions.iter().filter_map(check_day_can_be_dropped));
+    findings.extend(
+        inbox
+            .partitions
+            .iter()
+            .filter_map(check_partition_can_be_dropped),
+    );
     findings.extend(check_create_privileges(session, inbox).await?);
     Ok(findings)
 }
 
-/// Returns a finding if the owner may not create objects in the schema of the table or its days.
+/// Returns a finding if the owner may not create objects in the schema of the table or its
+/// partitions.
 async fn check_create_privileges(session: &mut Session, inbox: &Inbox) -> Result<Vec<Finding>> {
     let table = &inbox.parent;
     let mut findings = Vec::new();
@@ -83,7 +89,7 @@ async fn check_create_privileges(session: &mut Session, inbox: &Inbox) -> Result
     Ok(findings)
 }
 
-/// The finding for an inbox that has no day which could take all rows.
+/// The finding for an inbox that has no partition which could take all rows.
 pub(super) fn explain_missing_target() -> Finding {
     Finding::change(
         "an undo turns one of the partitions into the ordinary table, but the inbox has no \
@@ -92,23 +98,23 @@ pub(super) fn explain_missing_target() -> Finding {
     )
 }
 
-/// The objects that keep a day from being dropped, or the target from losing its column.
-pub(super) async fn check_day_dependents(
+/// The objects that keep a partition from being dropped, or the target from losing its column.
+pub(super) async fn check_partition_dependents(
     session: &mut Session,
     inbox: &Inbox,
     target: &Target<'_>,
 ) -> Result<Vec<Finding>> {
     let input = [("table", inbox.parent.oid.to_string())];
-    let dependents: Vec<DayDependent> = session
-        .read_catalog(sql_file!("catalog/day_dependents"), &input)
+    let dependents: Vec<PartitionDependent> = session
+        .read_catalog(sql_file!("catalog/partition_dependents"), &input)
         .await?;
 
     let mut findings = Vec::new();
     for dependent in dependents {
-        if !target.keeps(&dependent.day) || dependent.uses_day_column {
+        if !target.keeps(&dependent.partition) || dependent.uses_day_column {
             let cause = format!(
                 "{} depends on the partition {}",
-                dependent.name, dependent.day
+                dependent.name, dependent.partition
             );
             findings.push(Finding::change(cause, CREATE_AGAIN));
         }
@@ -161,11 +167,11 @@ async fn taken_names(
     let query = sql!(
         "select array(
            select relname from pg_class left join pg_index on indexrelid = oid
-           where relname = any (array[{names}]::name[]) and indrelid is distinct from {day}
+           where relname = any (array[{names}]::name[]) and indrelid is distinct from {partition}
              and relnamespace = (select relnamespace from pg_class where oid = {inbox})
          )",
         names,
-        day = target.partition.oid,
+        partition = target.partition.oid,
         inbox = inbox.parent.oid,
     );
     session.fetch_value(&Role::Login, query).await
@@ -182,7 +188,7 @@ pub(super) fn check_defects(undo: &Undo, inbox: &Inbox, moves: &Moves) -> Vec<Fi
             }
             Defect::ForcedRowSecurity if has_moves => findings.push(explain_forced_security(inbox)),
             // These could drop or refuse a moved row.
-            Defect::BeforeTriggers(_) | Defect::DayConstraints(_) if has_moves => {
+            Defect::BeforeTriggers(_) | Defect::PartitionConstraints(_) if has_moves => {
                 findings.push(explain_defect(defect));
             }
             Defect::MissingKey { .. }
@@ -194,7 +200,7 @@ pub(super) fn check_defects(undo: &Undo, inbox: &Inbox, moves: &Moves) -> Vec<Fi
             Defect::AfterTriggers(_)
             | Defect::ForcedRowSecurity
             | Defect::BeforeTriggers(_)
-            | Defect::DayConstraints(_) => {}
+            | Defect::PartitionConstraints(_) => {}
             // The other defects end with the inbox, or the undo repairs them before it begins.
             _ => {}
         }
@@ -235,26 +241,27 @@ fn check_dependent(Dependent { kind, name }: &Dependent) -> Option<Finding> {
     Some(Finding::change(cause, CREATE_AGAIN))
 }
 
-/// Returns a finding if the undo may not drop this day, or would lose its messages.
-fn check_day_can_be_dropped(day: &Partition) -> Option<Finding> {
+/// Returns a finding if the undo may not drop this partition, or would lose its messages.
+fn check_partition_can_be_dropped(partition: &Partition) -> Option<Finding> {
     let finding = |cause: &str, remedy: &str| {
-        Finding::change(format!("the partition {} {cause}", day.name), remedy)
+        Finding::change(format!("the partition {} {cause}", partition.name), remedy)
     };
-    match day.stage {
+    match partition.stage {
         Stage::Gone => None,
-        // In any other stage, a hold stops the undo, and a day that inboxd is removing does not.
-        _ if day.is_held() => Some(finding(
+        // In any other stage, a hold stops the undo, and a partition that inboxd is removing does
+        // not.
+        _ if partition.is_held() => Some(finding(
             "has a retention hold",
             "Release the hold with `inboxd release`",
         )),
-        _ if day.is_removing() => None,
+        _ if partition.is_removing() => None,
         Stage::Detaching(_) | Stage::Detached(_) => Some(finding(
             "was detached by hand, so its messages would be lost: the undo takes rows only from \
              attached partitions",
             "Run `inboxd status` to see how to attach the partition again, or how to accept the \
              loss",
         )),
-        Stage::Attached if day.marker.is_none() => Some(finding(
+        Stage::Attached if partition.marker.is_none() => Some(finding(
             "lacks the comment that marks it as managed by inboxd, so the undo would not drop it",
             "Give the partition the comment `Managed by inboxd`, or detach it",
         )),

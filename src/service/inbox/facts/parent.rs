@@ -83,7 +83,9 @@ pub(crate) struct Parent {
 impl Parent {
     /// The partitions, without one whose detach has begun.
     pub(crate) fn attached(&self) -> impl Iterator<Item = &Relation> {
-        self.partitions.iter().filter(|day| !day.is_detach_pending)
+        self.partitions
+            .iter()
+            .filter(|partition| !partition.is_detach_pending)
     }
 
     /// The relations whose names match those of the guard's sequence and filter tables.
@@ -190,7 +192,7 @@ impl Parent {
     /// The days that have an attached partition, leaving out partitions that are subpartitioned.
     pub(crate) fn attached_days(&self) -> BTreeSet<Day> {
         self.attached()
-            .filter(|day| !day.is_partitioned)
+            .filter(|partition| !partition.is_partitioned)
             .filter_map(Relation::range)
             .flat_map(Range::days)
             .collect()
@@ -246,10 +248,11 @@ impl Parent {
     }
 
     /// Whether the partition has the trigger that records a `truncate`, as inboxd creates it.
-    pub(crate) fn has_change_trigger(&self, day: &Relation) -> bool {
+    pub(crate) fn has_change_trigger(&self, partition: &Relation) -> bool {
         self.objects.as_ref().is_some_and(|objects| {
-            day.triggers
-                .contains(&Trigger::of_day_changes(&objects.names))
+            partition
+                .triggers
+                .contains(&Trigger::of_partition_changes(&objects.names))
         })
     }
 
@@ -311,7 +314,7 @@ impl Parent {
     }
 
     /// The replica identity that a partition needs, given whether it has an index to identify rows.
-    pub(crate) fn needed_identity_of_day(&self, has_index: bool) -> ReplicaIdentity {
+    pub(crate) fn needed_identity_of_partition(&self, has_index: bool) -> ReplicaIdentity {
         match self.needed_identity() {
             ReplicaIdentity::Nothing => ReplicaIdentity::Nothing,
             ReplicaIdentity::Default if has_index => ReplicaIdentity::Default,
@@ -448,7 +451,7 @@ mod tests {
             unchanged() => Some(&day(18));
             facts.adopt() => Some(&day(18));
             facts.adopt().is_partitioned = true => Some(&day(19));
-            facts.day(18).is_detach_pending = true => Some(&day(19));
+            facts.partition(18).is_detach_pending = true => Some(&day(19));
         }
     }
 

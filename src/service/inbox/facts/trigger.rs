@@ -55,7 +55,7 @@ impl Trigger {
     }
 
     /// The trigger that records the truncation of a partition.
-    pub(crate) fn of_day_changes(names: &ObjectNames) -> Self {
+    pub(crate) fn of_partition_changes(names: &ObjectNames) -> Self {
         Self::new("inboxd_change", names.note_change(), BEFORE | TRUNCATE)
     }
 
@@ -63,7 +63,7 @@ impl Trigger {
     pub(crate) fn of_filter_changes(names: &ObjectNames) -> Self {
         Self {
             kind: BEFORE | INSERT | UPDATE | DELETE | TRUNCATE,
-            ..Self::of_day_changes(names)
+            ..Self::of_partition_changes(names)
         }
     }
 
@@ -128,17 +128,17 @@ mod tests {
     #[test]
     fn inboxds_triggers_are_expected_as_the_catalog_describes_them() {
         let names = ObjectNames::default();
-        let [guard, key, day] = Trigger::of_guard(&names);
+        let [guard, key, keep_day] = Trigger::of_guard(&names);
         let [update, delete] = Trigger::of_ctid_check(&names);
         assert!(key.has_condition && key.is_for_other_columns);
 
         for (trigger, tgtype) in [
             (guard, 7),
             (key, 17),
-            (day, 19),
+            (keep_day, 19),
             (update, 16),
             (delete, 8),
-            (Trigger::of_day_changes(&names), 34),
+            (Trigger::of_partition_changes(&names), 34),
             (Trigger::of_filter_changes(&names), 62),
         ] {
             assert_eq!(trigger.kind, tgtype, "{}", trigger.name);

@@ -126,23 +126,26 @@ struct Request {
 }
 
 impl Request {
-    /// Adds all days and filters of an inbox, with their sizes.
+    /// Adds all partitions and filters of an inbox, with their sizes.
     fn add_all(&mut self, inbox: &Inbox) {
-        for day in inbox.attached().chain(inbox.detached()) {
-            self.add_with_size(day.oid);
+        for partition in inbox.attached().chain(inbox.detached()) {
+            self.add_with_size(partition.oid);
         }
         for filter in inbox.parent.filters() {
             self.add_with_size(filter.oid);
         }
     }
 
-    /// Adds today with its size, the earlier days if they have changed, and the filters.
+    /// Adds today with its size, the earlier partitions if they have changed, and the filters.
     fn add_changes(&mut self, inbox: &Inbox, known: &StatisticsByTable, now: DateTime<Utc>) {
-        for day in inbox.attached().filter(|day| inbox.has_begun(day, now)) {
-            if day.range.contains(inbox.insert_time(now)) {
-                self.add_with_size(day.oid);
+        for partition in inbox
+            .attached()
+            .filter(|partition| inbox.has_begun(partition, now))
+        {
+            if partition.range.contains(inbox.insert_time(now)) {
+                self.add_with_size(partition.oid);
             } else {
-                self.add_with_last_counters(day.oid, known.get(&day.oid));
+                self.add_with_last_counters(partition.oid, known.get(&partition.oid));
             }
         }
         for filter in inbox.parent.filters() {

@@ -9,7 +9,7 @@ use tracing::Span;
 use super::{
     ConnectionString, Heartbeat, Session, UrlSource,
     endpoint::Endpoint,
-    turns::{Turn, TurnLength, Turns},
+    slots::{ConnectionSlot, SlotLength, Slots},
     url::Host,
 };
 use crate::service::{
@@ -33,7 +33,7 @@ pub(crate) struct Database {
     pub(crate) heartbeat: Heartbeat,
     /// Where its sessions explain their long waits. `None` if they wait silently.
     pub(crate) wait_log: Option<WaitLog>,
-    takes_turns: bool,
+    needs_slot: bool,
 }
 
 impl Database {
@@ -43,14 +43,14 @@ impl Database {
             url: Arc::new(url.into()),
             heartbeat: Heartbeat::default(),
             wait_log: None,
-            takes_turns: true,
+            needs_slot: true,
         }
     }
 
-    /// Makes [`Database::connect`] skip the wait for a turn. This is for the health check's one
+    /// Makes [`Database::connect`] skip the wait for a slot. This is for the health check's one
     /// connection, and for API requests.
-    pub(crate) fn skip_turns(&mut self) {
-        self.takes_turns = false;
+    pub(crate) fn skip_slots(&mut self) {
+        self.needs_slot = false;
     }
 
     /// The hosts of the database with their ports. `None` if its URL has never been read.
@@ -66,41 +66,41 @@ impl Database {
         }
     }
 
-    /// Waits for a short turn on the server, and connects.
+    /// Waits for a short slot on the server, and connects.
     pub(crate) async fn connect(&self) -> Result<Session> {
-        if !self.takes_turns {
-            return self.connect_without_turn().await;
+        if !self.needs_slot {
+            return self.connect_without_slot().await;
         }
-        let turn = self.wait_for_turn(TurnLength::Short).await?;
-        self.connect_with_turn(turn).await
+        let slot = self.wait_for_slot(SlotLength::Short).await?;
+        self.connect_with_slot(slot).await
     }
 
-    /// Waits for a turn on the server, and keeps the heartbeat going meanwhile.
-    pub(crate) async fn wait_for_turn(&self, length: TurnLength) -> Result<Turn> {
-        let turn = self.turns().wait(length);
-        self.heartbeat.keep_up_during(turn).await
+    /// Waits for a slot on the server, and keeps the heartbeat going meanwhile.
+    pub(crate) async fn wait_for_slot(&self, length: SlotLength) -> Result<ConnectionSlot> {
+        let slot = self.slots().wait(length);
+        self.heartbeat.keep_up_during(slot).await
     }
 
-    /// Returns a short turn, if one is free.
-    pub(crate) fn try_turn(&self) -> Option<Turn> {
-        self.turns().try_take()
+    /// Returns a short slot, if one is free.
+    pub(crate) fn try_slot(&self) -> Option<ConnectionSlot> {
+        self.slots().try_take()
     }
 
-    /// The turns of this database's server. Databases whose URL was never read share one set.
-    fn turns(&self) -> Turns {
-        Turns::of_server(self.server().unwrap_or_default())
+    /// The slots of this database's server. Databases whose URL was never read share one set.
+    fn slots(&self) -> Slots {
+        Slots::of_server(self.server().unwrap_or_default())
     }
 
-    /// Opens a session that keeps `turn` until it ends.
-    pub(crate) async fn connect_with_turn(&self, turn: Turn) -> Result<Session> {
-        let mut session = self.connect_without_turn().await?;
-        session.turn = Some(turn);
+    /// Opens a session that keeps `slot` until it ends.
+    pub(crate) async fn connect_with_slot(&self, slot: ConnectionSlot) -> Result<Session> {
+        let mut session = self.connect_without_slot().await?;
+        session.slot = Some(slot);
         Ok(session)
     }
 
     /// Connects to the first host that accepts writes. Falls back to a read-only host, unless
     /// `target_session_attrs` forbids that.
-    pub(crate) async fn connect_without_turn(&self) -> Result<Session> {
+    pub(crate) async fn connect_without_slot(&self) -> Result<Session> {
         self.heartbeat.beat();
         let url = self.url.read()?;
         let mut hosts = url.hosts.iter().cloned();

@@ -6,11 +6,11 @@ mod endpoint;
 mod link;
 mod pooler;
 mod session;
-mod turns;
+mod slots;
 mod url;
 mod url_source;
 
 pub(crate) use self::{
     database::Database, deadline::Heartbeat, link::wait_for_connections_to_end, session::Session,
-    turns::TurnLength, url::ConnectionString, url_source::UrlSource,
+    slots::SlotLength, url::ConnectionString, url_source::UrlSource,
 };

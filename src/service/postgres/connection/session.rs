@@ -12,7 +12,9 @@ use sqlx::{
     postgres::{PgConnectOptions, PgSslMode},
 };
 
-use super::{Heartbeat, deadline::Deadline, endpoint::Endpoint, link::Link, pooler, turns::Turn};
+use super::{
+    Heartbeat, deadline::Deadline, endpoint::Endpoint, link::Link, pooler, slots::ConnectionSlot,
+};
 use crate::service::{
     error::{Error, ErrorKind, Result, may_be_due_to_tls},
     inbox::{Identifier, Owner, Parent},
@@ -35,8 +37,8 @@ pub(crate) struct Session {
     heartbeat: Heartbeat,
     /// The name of each query that is prepared on the server.
     prepared: HashMap<Sql, Identifier>,
-    /// `None` for a session that has not waited for a turn, such as that of an API request.
-    pub(super) turn: Option<Turn>,
+    /// `None` for a session that has not waited for a slot, such as that of an API request.
+    pub(super) slot: Option<ConnectionSlot>,
     /// If set, a statement is cancelled when it holds up a migration, or waits for a cursor: see
     /// `deadline.rs`.
     pub(crate) yields_to_migrations: bool,
@@ -65,7 +67,7 @@ impl Session {
             endpoint,
             heartbeat,
             prepared: HashMap::new(),
-            turn: None,
+            slot: None,
             yields_to_migrations: false,
             wait_log: None,
             // A placeholder: reading the real values below needs a session.
@@ -87,16 +89,16 @@ impl Session {
         Ok(session)
     }
 
-    /// Takes a long turn if one is free. Returns whether the session has one now, and so may scan
+    /// Takes a long slot if one is free. Returns whether the session has one now, and so may scan
     /// or wait for long.
-    pub(crate) fn try_long_turn(&mut self) -> bool {
-        self.turn.as_mut().is_some_and(Turn::try_extend)
+    pub(crate) fn try_long_slot(&mut self) -> bool {
+        self.slot.as_mut().is_some_and(ConnectionSlot::try_extend)
     }
 
-    /// Disconnects, which frees the session's locks, and gives its turn to the next in line.
+    /// Disconnects, which frees the session's locks, and gives its slot to the next in line.
     pub(crate) fn close(&mut self) {
         self.connection = None;
-        self.turn = None;
+        self.slot = None;
     }
 
     /// Executes the script's parts in order, and stops at the first error. Earlier parts stay

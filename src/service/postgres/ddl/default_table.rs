@@ -37,7 +37,7 @@ pub(crate) fn create_sql(inbox: &Inbox, settings: &Settings, today: Day) -> Scri
     }
     statements.extend(triggers::create_ctid_check_sql(inbox));
     statements.extend(triggers::create_change_function_sql(inbox));
-    statements.extend(partitions::create_day_sql(inbox, today));
+    statements.extend(partitions::create_for_day_sql(inbox, today));
     if inbox.partition_by == PartitionBy::InboxDay {
         statements.push(guard::attachments::record_all_sql(inbox));
     }

@@ -107,15 +107,15 @@ pub(crate) fn function_name(names: &ObjectNames, stored: &StoredPolicy) -> Quali
         .sibling(format!("keep_while_{}", stored.id.simple()))
 }
 
-/// Whether the stored condition keeps a day now. It reads the day, and changes nothing. Fails only
-/// if the database is unreachable. After any other error, such as that of a role that is not the
-/// owner, the answer is `false`.
+/// Whether the stored condition keeps a partition now. It reads the partition, and changes nothing.
+/// Fails only if the database is unreachable. After any other error, such as that of a role that is
+/// not the owner, the answer is `false`.
 pub(crate) async fn keeps(
     session: &mut Session,
     inbox: &Inbox,
-    day: &QualifiedName,
+    partition: &QualifiedName,
 ) -> Result<bool> {
-    let statements = fail_if_kept_sql(inbox, day);
+    let statements = fail_if_kept_sql(inbox, partition);
     if statements.is_empty() {
         return Ok(false);
     }

@@ -100,7 +100,7 @@ pub(crate) fn yield_to_dump_sql(table: &QualifiedName, inbox: &QualifiedName) ->
 pub(crate) async fn execute(session: &mut Session, inbox: &Inbox, mut part: Part) -> Result<()> {
     let table = &inbox.parent;
     if let Part::Transaction(statements) = &mut part
-        && let Some(first) = citus::before_change_of_days_sql(table)
+        && let Some(first) = citus::before_change_of_partitions_sql(table)
     {
         statements.insert(0, first);
     }
@@ -138,5 +138,5 @@ pub(crate) fn needs_plain_detach(table: &Parent) -> bool {
         || table
             .partitions
             .iter()
-            .any(|day| day.has_check_with_foreign_code)
+            .any(|partition| partition.has_check_with_foreign_code)
 }

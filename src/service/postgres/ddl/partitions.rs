@@ -22,7 +22,7 @@ pub(crate) fn day_column_sql(inbox: &Inbox) -> Sql {
 }
 
 /// Creates and attaches the first partition of a new inbox.
-pub(crate) fn create_day_sql(inbox: &Inbox, day: Day) -> Vec<Sql> {
+pub(crate) fn create_for_day_sql(inbox: &Inbox, day: Day) -> Vec<Sql> {
     let target = Target {
         partition: inbox.object_names().partition(day),
         range: day.into(),
@@ -37,7 +37,7 @@ pub(crate) fn create_sql(target: &Target, inbox: &Inbox) -> Vec<Sql> {
     let parent = &inbox.parent;
     let partition = &target.partition;
     let mut statements = create_table_sql(target, inbox);
-    statements.extend(triggers::create_on_day_sql(inbox, partition));
+    statements.extend(triggers::create_on_partition_sql(inbox, partition));
 
     // Add the unique key only if the parent lacks it. Otherwise attaching creates it.
     let needs_own_key = inbox.key.find_index(&parent.unique_indexes).is_none();
@@ -49,14 +49,14 @@ pub(crate) fn create_sql(target: &Target, inbox: &Inbox) -> Vec<Sql> {
             add_key
         ));
     }
-    if let Some(newest) = parent.partitions.iter().max_by_key(|day| day.range()) {
+    if let Some(newest) = parent.partitions.iter().max_by_key(|other| other.range()) {
         statements.extend(copy_other_keys_sql(partition, newest, inbox));
         statements.extend(alter::copy_storage_parameters_sql(partition, newest));
     }
 
     let has_primary_key = parent.unique_indexes.iter().any(|index| index.is_primary)
         || (needs_own_key && !inbox.key.is_nullable());
-    let identity = parent.needed_identity_of_day(has_primary_key);
+    let identity = parent.needed_identity_of_partition(has_primary_key);
     if identity != ReplicaIdentity::Default {
         statements.push(alter::replica_identity_sql(partition, identity));
     }
@@ -68,16 +68,16 @@ pub(crate) fn create_sql(target: &Target, inbox: &Inbox) -> Vec<Sql> {
     statements
 }
 
-/// Creates the table of a partition, and marks it as ours. If it replaces a lost day, it is also
+/// Creates the table of a partition, and marks it as ours. If it replaces a lost one, it is also
 /// marked as damaged.
 fn create_table_sql(target: &Target, inbox: &Inbox) -> Vec<Sql> {
     let partition = &target.partition;
-    let replaces_lost_day = inbox
+    let replaces_lost_partition = inbox
         .partitions
         .iter()
-        .any(|day| day.range == target.range && day.stage == Stage::Gone);
+        .any(|other| other.range == target.range && other.stage == Stage::Gone);
     let marker = PartitionMarker {
-        is_damaged: replaces_lost_day,
+        is_damaged: replaces_lost_partition,
         ..PartitionMarker::default()
     };
 

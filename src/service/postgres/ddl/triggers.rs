@@ -17,13 +17,13 @@ pub(crate) fn create_change_function_sql(inbox: &Inbox) -> Vec<Sql> {
 }
 
 /// Creates the change trigger of a partition. `None` if the inbox cannot have triggers.
-pub(crate) fn create_on_day_sql(inbox: &Inbox, day: &QualifiedName) -> Option<Sql> {
+pub(crate) fn create_on_partition_sql(inbox: &Inbox, partition: &QualifiedName) -> Option<Sql> {
     if !inbox.parent.takes_triggers() {
         return None;
     }
     Some(create_change_trigger_sql(
         &inbox.object_names(),
-        day,
+        partition,
         "truncate",
     ))
 }
@@ -32,8 +32,11 @@ pub(crate) fn create_on_filter_sql(names: &ObjectNames, filter: &QualifiedName) 
     create_change_trigger_sql(names, filter, "insert or update or delete or truncate")
 }
 
-pub(crate) fn drop_from_day_sql(day: &QualifiedName) -> Sql {
-    sql!("drop trigger if exists inboxd_change on {day}", day)
+pub(crate) fn drop_from_partition_sql(partition: &QualifiedName) -> Sql {
+    sql!(
+        "drop trigger if exists inboxd_change on {partition}",
+        partition
+    )
 }
 
 /// Creates the change trigger for these events. It is `enable always`, because cleanup scripts

@@ -32,8 +32,8 @@ use crate::service::{
 /// of 64 MB took 50 seconds on a saturated disk.
 const SAMPLE_BYTES: u64 = 8_000_000;
 
-/// Builds and installs the next filter, which may not cover all closed days yet. No open
-/// transaction may still insert into a closed day.
+/// Builds and installs the next filter, which may not cover all closed partitions yet. No open
+/// transaction may still insert into a closed partition.
 pub(crate) async fn build_next(session: &mut Session, inbox: &Inbox) -> Result<()> {
     // Load the guard now, because somebody may have attached a partition since the run looked.
     let mut guard = Guard::load(session, inbox.name()).await?;
@@ -101,7 +101,11 @@ async fn read_planner(
     inbox: &Inbox,
     guard: &Guard,
 ) -> Result<FilterPlanner> {
-    let observed: Vec<u32> = inbox.partitions.iter().map(|day| day.oid).collect();
+    let observed: Vec<u32> = inbox
+        .partitions
+        .iter()
+        .map(|partition| partition.oid)
+        .collect();
     let query = sql!(
         "select array(select oid::bigint from pg_class where oid = any (array[{observed}]::oid[]))",
         observed
@@ -112,8 +116,8 @@ async fn read_planner(
     let ranges = inbox
         .partitions
         .iter()
-        .filter(|day| existing.contains(&day.oid))
-        .map(|day| day.range)
+        .filter(|partition| existing.contains(&partition.oid))
+        .map(|partition| partition.range)
         .chain(parent.partitions.iter().filter_map(Relation::range));
     Ok(FilterPlanner::new(
         ranges.collect(),
@@ -142,8 +146,13 @@ async fn measure(
 ) -> Result<Vec<PendingSegment>> {
     let tables_of = |segment: &Segment| {
         let range = segment.range();
-        let overlaps = move |day: &&Relation| day.range().is_some_and(|day| day.overlaps(range));
-        guard.parent.attached().filter(overlaps).map(|day| day.oid)
+        let overlaps =
+            move |partition: &&Relation| partition.range().is_some_and(|own| own.overlaps(range));
+        guard
+            .parent
+            .attached()
+            .filter(overlaps)
+            .map(|partition| partition.oid)
     };
     let tables: BTreeSet<u32> = segments.iter().flat_map(tables_of).collect();
     let sizes = statistics::bytes_by_table(session, tables).await?;
@@ -154,10 +163,10 @@ async fn measure(
         let bytes: u64 = tables_of(&segment).filter_map(|oid| sizes.get(&oid)).sum();
         counts.push(sql!(
             "(select count(*) * {one_in}
-              from {inbox} tablesample system (100.0 / {one_in}) repeatable (0) where {days})",
+              from {inbox} tablesample system (100.0 / {one_in}) repeatable (0) where {within})",
             one_in = (bytes * segments.len() as u64 / SAMPLE_BYTES + 1).cast_signed(),
             inbox = guard.parent.name,
-            days = segment_sql::days_sql(from, segment.until),
+            within = segment_sql::days_sql(from, segment.until),
         ));
         pending.push(PendingSegment { segment, bytes });
         from = Some(segment.until);
@@ -410,7 +419,8 @@ async fn latest_future_day(session: &mut Session, scanner: &Scanner, guard: &Gua
     scanner.fetch_value(session, query).await
 }
 
-/// Runs statements that read whole days, as the inbox's owner and with a time limit that suits it.
+/// Runs statements that read whole partitions, as the inbox's owner and with a time limit that
+/// suits it.
 struct Scanner {
     role: Role,
     limit: Duration,

@@ -128,7 +128,11 @@ impl Guard {
         let lock = key_sql::lock_id(&self.key, &new_key, sql!("hash"));
         let conflict_target = format!("({})", self.key.names().to_sql());
         // An adopted table that is partitioned has no unique key, so a key may occur twice.
-        let has_keyless_day = self.parent.partitions.iter().any(|day| day.is_partitioned);
+        let has_keyless_partition = self
+            .parent
+            .partitions
+            .iter()
+            .any(|partition| partition.is_partitioned);
 
         let filter = state.filter.as_ref();
         let last_bucket = filter.map_or(0, |filter| filter.buckets - 1);
@@ -153,7 +157,7 @@ impl Guard {
             days = state.known_days,
             is_pinned = state.is_pinned,
             last_accepted_day = state.last_accepted_day(),
-            has_keyless_day,
+            has_keyless_partition,
             latest = self.names.sequence().quoted(),
             sequence_locks = SEQUENCE_LOCKS,
             filter = filter::source_sql(&self.names, filter),
@@ -175,7 +179,7 @@ impl Guard {
     }
 }
 
-/// The PL/pgSQL statements that make the guard search all days, until a run has repaired it.
+/// The PL/pgSQL statements that make the guard search all partitions, until a run has repaired it.
 pub(super) fn report_bypass_sql(names: &ObjectNames) -> Sql {
     sql!(
         sql_file!("guard/report_bypass"),

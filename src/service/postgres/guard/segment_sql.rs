@@ -79,8 +79,8 @@ pub(super) fn added(next: &NextFilter, from: Option<Day>) -> Vec<Sql> {
     let select = |position: usize| {
         let previous = next.segments[..position].last();
         sql!(
-            "coalesce(string_agg(fingerprint, '') filter (where {days}), '') as {added}",
-            days = days_sql(previous.map(|it| it.until), next.segments[position].until),
+            "coalesce(string_agg(fingerprint, '') filter (where {within}), '') as {added}",
+            within = days_sql(previous.map(|it| it.until), next.segments[position].until),
             added = column("added", position),
         )
     };

@@ -48,23 +48,29 @@ fn locks<'a>(action: &'a Action, inbox: &'a Inbox) -> Vec<(&'a QualifiedName, Lo
                 locks.push((&parent.name, AccessExclusive));
             }
         }
-        Action::Finalize(day) => {
+        Action::Finalize(target) => {
             locks.extend(related(ShareRowExclusive));
-            locks.push((&day.partition, AccessExclusive));
+            locks.push((&target.partition, AccessExclusive));
         }
         // A detached partition keeps its foreign keys, but no other table references it any more.
         Action::Drop(_) if !parent.foreign_keys.is_empty() => {
             locks.extend(related(AccessExclusive));
         }
         Action::Adjust { table } => locks.push((table, AccessExclusive)),
-        Action::RestoreKey(day) => locks.push((&day.partition, AccessExclusive)),
+        Action::RestoreKey(target) => locks.push((&target.partition, AccessExclusive)),
         Action::RepairGuard => {
             locks.extend(repair_guard::lock_mode(inbox).map(|mode| (&parent.name, mode)));
         }
         Action::RepairCtidCheck => locks.push((&parent.name, ShareRowExclusive)),
         Action::RepairChangeTrigger => {
-            let days = inbox.days_without_change_trigger().unwrap_or_default();
-            locks.extend(days.iter().map(|day| (day, ShareRowExclusive)));
+            let partitions = inbox
+                .partitions_without_change_trigger()
+                .unwrap_or_default();
+            locks.extend(
+                partitions
+                    .iter()
+                    .map(|partition| (partition, ShareRowExclusive)),
+            );
         }
 
         Action::Upgrade

@@ -8,7 +8,7 @@ mod properties;
 mod record_attachments;
 mod store_policy;
 mod upgrade;
-mod days {
+mod partitions {
     pub(super) mod analyze;
     pub(super) mod attach;
     pub(super) mod close;
@@ -30,7 +30,9 @@ mod repairs {
 }
 
 use self::{
-    days::{analyze, attach, close, create, detach, drop_or_keep, freeze, open, remove_filter},
+    partitions::{
+        analyze, attach, close, create, detach, drop_or_keep, freeze, open, remove_filter,
+    },
     repairs::{
         adjust, count_doubled, repair_guard, repair_triggers, reset_guard, restore_key,
         set_privileges,
@@ -55,7 +57,7 @@ pub(crate) fn properties(action: &Action, inbox: &Inbox) -> Properties {
         Action::Upgrade => upgrade::PROPERTIES,
         Action::StorePolicy => store_policy::properties(inbox),
         Action::Create(_) => create::PROPERTIES,
-        Action::Attach(day) => attach::properties(inbox, day),
+        Action::Attach(target) => attach::properties(inbox, target),
         Action::RecordAttachments => record_attachments::PROPERTIES,
         Action::Open(_) => open::PROPERTIES,
         Action::Close { .. } => close::PROPERTIES,
@@ -76,8 +78,8 @@ pub(crate) fn properties(action: &Action, inbox: &Inbox) -> Properties {
     }
 }
 
-/// Applies one step, with the retries of its kind. A step that scans whole days is cancelled if a
-/// migration waits for it, because inserts would queue behind that migration.
+/// Applies one step, with the retries of its kind. A step that scans whole partitions is cancelled
+/// if a migration waits for it, because inserts would queue behind that migration.
 pub(crate) async fn apply(session: &mut Session, action: &Action, inbox: &Inbox) -> Result<()> {
     let properties = properties(action, inbox);
     let work = blocking::Limited {
@@ -86,7 +88,7 @@ pub(crate) async fn apply(session: &mut Session, action: &Action, inbox: &Inbox)
         inbox,
     };
 
-    session.yields_to_migrations = properties.reads_whole_days;
+    session.yields_to_migrations = properties.reads_whole_partitions;
     let result = retries::while_busy(
         session,
         &work,
@@ -116,18 +118,18 @@ async fn apply_once(session: &mut Session, action: &Action, inbox: &Inbox) -> Re
     match action {
         Action::Upgrade => upgrade::apply(session, inbox).await,
         Action::StorePolicy => store_policy::apply(session, inbox).await,
-        Action::Create(day) => create::apply(session, inbox, day).await,
-        Action::Attach(day) => attach::apply(session, inbox, day).await,
+        Action::Create(target) => create::apply(session, inbox, target).await,
+        Action::Attach(target) => attach::apply(session, inbox, target).await,
         Action::RecordAttachments => record_attachments::apply(session, inbox).await,
         Action::Open(days) => open::apply(session, inbox, *days).await,
         Action::Close { until } => close::apply(session, inbox, *until).await,
         Action::RemoveFilter { table } => remove_filter::apply(session, inbox, table).await,
-        Action::Detach(day) => detach::apply(session, inbox, day).await,
-        Action::Finalize(day) => detach::finalize(session, inbox, day).await,
-        Action::Drop(day) => drop_or_keep::drop_day(session, inbox, day).await,
-        Action::Keep(day) => drop_or_keep::keep_day(session, inbox, day).await,
-        Action::Freeze(day) => freeze::apply(session, inbox, day).await,
-        Action::Analyze(day) => analyze::apply(session, inbox, day).await,
+        Action::Detach(target) => detach::apply(session, inbox, target).await,
+        Action::Finalize(target) => detach::finalize(session, inbox, target).await,
+        Action::Drop(target) => drop_or_keep::drop_partition(session, inbox, target).await,
+        Action::Keep(target) => drop_or_keep::keep_partition(session, inbox, target).await,
+        Action::Freeze(target) => freeze::apply(session, inbox, target).await,
+        Action::Analyze(target) => analyze::apply(session, inbox, target).await,
         Action::SetPrivileges => set_privileges::apply(session, inbox).await,
         Action::Adjust { table } => adjust::apply(session, inbox, table).await,
         Action::RepairGuard => repair_guard::apply(session, inbox).await,
@@ -136,7 +138,7 @@ async fn apply_once(session: &mut Session, action: &Action, inbox: &Inbox) -> Re
             repair_triggers::restore_change_triggers(session, inbox).await
         }
         Action::RepairCtidCheck => repair_triggers::restore_ctid_check(session, inbox).await,
-        Action::RestoreKey(day) => restore_key::apply(session, inbox, day).await,
+        Action::RestoreKey(target) => restore_key::apply(session, inbox, target).await,
         Action::CountDoubled => count_doubled::apply(session, inbox).await,
     }
 }

@@ -7,9 +7,9 @@ pub(crate) struct Properties {
     pub(super) retries: usize,
     /// The transactions that can block the step. The step's error message names them.
     pub(super) waits_for: WaitsFor,
-    /// Whether the step scans whole partitions. If so, it needs a long turn, it is cancelled when a
+    /// Whether the step scans whole partitions. If so, it needs a long slot, it is cancelled when a
     /// migration waits for it, and a failure delays its retry by up to hours.
-    pub(crate) reads_whole_days: bool,
+    pub(crate) reads_whole_partitions: bool,
     pub(crate) history: History,
 }
 

@@ -12,7 +12,8 @@ use crate::service::{
 };
 
 pub(super) fn properties(inbox: &Inbox) -> Properties {
-    // The stored policy includes bookkeeping, such as removed days. A change to that gets no event.
+    // The stored policy includes bookkeeping, such as removed partitions. A change to that gets no
+    // event.
     let is_same = |old: StoredPolicy| old.policy == *inbox.policy() && old.table == *inbox.name();
     let is_routine = inbox.parent.stored_policy().is_some_and(is_same);
     let history = if is_routine {
@@ -24,7 +25,7 @@ pub(super) fn properties(inbox: &Inbox) -> Properties {
     Properties {
         retries: 1,
         waits_for: WaitsFor::Users,
-        reads_whole_days: false,
+        reads_whole_partitions: false,
         history,
     }
 }

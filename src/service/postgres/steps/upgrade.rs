@@ -18,7 +18,7 @@ use crate::service::{
 pub(super) const PROPERTIES: Properties = Properties {
     retries: 1,
     waits_for: WaitsFor::Users,
-    reads_whole_days: false,
+    reads_whole_partitions: false,
     history: History::Summary("upgraded the functions of"),
 };
 

@@ -44,7 +44,9 @@ pub(crate) enum EventKind {
     ProblemEnded,
     Repair,
     /// The end of a deduplication gap: a period in which messages may have been processed twice.
-    Exposure,
+    #[serde(rename = "exposure")]
+    #[strum(serialize = "exposure")]
+    DeduplicationGap,
     /// The number of messages that were processed twice, as counted after a deduplication gap.
     Count,
     Run,
@@ -97,7 +99,7 @@ impl Event {
     /// Creates an event by inboxd itself. Storing it assigns the id, and the time if `at` is unset.
     pub(crate) fn new(kind: EventKind, inbox: Option<&QualifiedName>, description: String) -> Self {
         let level = match kind {
-            EventKind::Exposure => Level::Error,
+            EventKind::DeduplicationGap => Level::Error,
             EventKind::Repair => Level::Warning,
             EventKind::ProblemBegan
             | EventKind::ProblemEnded

@@ -38,7 +38,7 @@ pub(super) fn select_sql() -> Sql {
 
 /// Returns the query for the last time at which each inbox was known to refuse all duplicates.
 /// `isfinite` leaves out null and `infinity`, which would fail the parsing of the whole result.
-pub(super) fn select_exact_times_sql() -> Sql {
+pub(super) fn select_unique_times_sql() -> Sql {
     sql!(
         "select coalesce(json_agg(json_build_array(id, exact_at)), '[]') from inboxd.inboxes
          where isfinite(exact_at)"
@@ -86,7 +86,7 @@ pub(crate) fn save_sql(stored: &StoredPolicy) -> Sql {
 }
 
 /// Records that these inboxes were known to refuse all duplicates at the time `at`.
-pub(crate) fn confirm_exact_sql(ids: Vec<Uuid>, at: DateTime<Utc>) -> Sql {
+pub(crate) fn confirm_unique_sql(ids: Vec<Uuid>, at: DateTime<Utc>) -> Sql {
     sql!(
         "update inboxd.inboxes set exact_at = {at} where id = any (array[{ids}]::uuid[])",
         ids,
@@ -96,7 +96,7 @@ pub(crate) fn confirm_exact_sql(ids: Vec<Uuid>, at: DateTime<Utc>) -> Sql {
 
 /// Deletes all that the control tables know about an inbox and its partitions, except history.
 pub(crate) fn delete_sql(name: &QualifiedName) -> Sql {
-    // The key of the exposure must match `problems::exposure_key`.
+    // The key of the deduplication gap must match `problems::gap_key`.
     sql!(
         "with gone as (delete from inboxd.inboxes where policy ->> 'table' = {name} returning id),
            exposure as (delete from inboxd.problems using gone where key = 'exposure/' || id)

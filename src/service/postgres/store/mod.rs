@@ -137,8 +137,8 @@ impl<'a> Store<'a> {
     }
 
     /// Returns, for each inbox, the last time that it was known to refuse all duplicates.
-    pub(crate) async fn exact_times(&mut self) -> Result<Vec<(Uuid, DateTime<Utc>)>> {
-        self.read_value(inboxes::select_exact_times_sql()).await
+    pub(crate) async fn unique_times(&mut self) -> Result<Vec<(Uuid, DateTime<Utc>)>> {
+        self.read_value(inboxes::select_unique_times_sql()).await
     }
 
     /// Returns since when removals have been waiting for a standby, by the id of their inbox.
@@ -211,9 +211,9 @@ impl<'a> Store<'a> {
         self.read_optional(runs::select_wraparound_sql()).await
     }
 
-    /// The verdict that was last posted to a webhook.
-    pub(crate) async fn posted_verdict(&mut self, id: i32) -> Result<Option<String>> {
-        self.read_value(webhooks::select_verdict_sql(id)).await
+    /// The health status that was last posted to a webhook.
+    pub(crate) async fn posted_status(&mut self, id: i32) -> Result<Option<String>> {
+        self.read_value(webhooks::select_status_sql(id)).await
     }
 
     /// Executes statements in one transaction.

@@ -29,18 +29,18 @@ pub(crate) fn save_sql(inbox: &Inbox, conditions: Conditions, since_last_run: Du
     let names: Vec<String> = inbox
         .partitions
         .iter()
-        .map(|day| day.name.to_string())
+        .map(|partition| partition.name.to_string())
         .collect();
     let rows: Vec<PartitionRow> = inbox
         .partitions
         .iter()
-        .filter(|day| !has_vanished(inbox, &day.name))
-        .map(|day| PartitionRow {
-            name: day.name.clone(),
-            table_oid: day.oid,
-            range: day.range,
-            expiry: expiry_after_run(day, inbox.removal_rules(), conditions, since_last_run),
-            is_removing: day.is_removing(),
+        .filter(|partition| !has_vanished(inbox, &partition.name))
+        .map(|partition| PartitionRow {
+            name: partition.name.clone(),
+            table_oid: partition.oid,
+            range: partition.range,
+            expiry: expiry_after_run(partition, inbox.removal_rules(), conditions, since_last_run),
+            is_removing: partition.is_removing(),
         })
         .collect();
 
@@ -80,7 +80,7 @@ fn has_vanished(inbox: &Inbox, name: &QualifiedName) -> bool {
     inbox
         .partitions
         .iter()
-        .any(|day| day.name == *name && day.stage == Stage::Gone)
+        .any(|partition| partition.name == *name && partition.stage == Stage::Gone)
 }
 
 /// Records that inboxd is removing a partition, so a later run may drop it once it is detached.
@@ -112,12 +112,12 @@ pub(crate) fn delete_sql(inbox: &Inbox, partition: &QualifiedName) -> Sql {
 }
 
 /// Deletes a lost partition's row. It also matches by oid, in case the table was renamed.
-pub(crate) fn delete_lost_sql(inbox: &Inbox, day: &Partition) -> Sql {
+pub(crate) fn delete_lost_sql(inbox: &Inbox, partition: &Partition) -> Sql {
     sql!(
         "delete from inboxd.partitions where inbox = {id} and (name = {name} or table_oid = {oid})",
         id = inbox.stored.id,
-        name = day.name.to_string(),
-        oid = day.oid,
+        name = partition.name.to_string(),
+        oid = partition.oid,
     )
 }
 

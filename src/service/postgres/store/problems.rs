@@ -1,4 +1,5 @@
-//! `inboxd.problems`: the open problems, and open exposures (periods when duplicates can get in).
+//! `inboxd.problems`: the open problems, and open deduplication gaps (periods when duplicates can
+//! get in).
 //!
 //! An event is inserted only by the statement that changes a row here, so two inboxd processes that
 //! see the same change record it once.
@@ -11,17 +12,17 @@ use crate::service::{
     postgres::{Event, Level, Sql, sql},
 };
 
-const EXPOSURE: &str = "exposure/";
+const GAP_KEY_PREFIX: &str = "exposure/";
 
-/// The start time of an exposure, if it is unknown since when duplicates could get in.
+/// The start time of a gap, if it is unknown since when duplicates could get in.
 pub(crate) const UNKNOWN_TIME: DateTime<Utc> = DateTime::UNIX_EPOCH;
 
-/// An unresolved problem, or an exposure: a period in which an inbox may accept duplicates.
+/// An unresolved problem, or a deduplication gap: a period in which an inbox may accept duplicates.
 #[derive(Debug, Clone, Default, Deserialize, Serialize)]
 pub(crate) struct OpenProblem {
     pub(crate) key: String,
     pub(crate) inbox: Option<QualifiedName>,
-    /// The problem in one line without the name of the inbox, or the cause of the exposure.
+    /// The problem in one line without the name of the inbox, or the cause of the gap.
     pub(crate) title: String,
     pub(crate) since: DateTime<Utc>,
     /// The log level of the event that reports the start of the problem.
@@ -33,10 +34,10 @@ pub(crate) struct OpenProblem {
 }
 
 impl OpenProblem {
-    /// Creates the row of an exposure. It needs no level or detail, because its start has no event.
-    pub(crate) fn exposure(inbox: &Inbox, cause: String, since: DateTime<Utc>) -> Self {
+    /// Creates the row of a gap. It needs no level or detail, because its start has no event.
+    pub(crate) fn gap(inbox: &Inbox, cause: String, since: DateTime<Utc>) -> Self {
         Self {
-            key: exposure_key(inbox),
+            key: gap_key(inbox),
             inbox: Some(inbox.name().clone()),
             title: cause,
             since,
@@ -44,23 +45,23 @@ impl OpenProblem {
         }
     }
 
-    pub(crate) fn is_exposure(&self) -> bool {
-        self.key.starts_with(EXPOSURE)
+    pub(crate) fn is_gap(&self) -> bool {
+        self.key.starts_with(GAP_KEY_PREFIX)
     }
 
-    /// Whether two rows describe the same problem in different inboxes. Never true for exposures.
+    /// Whether two rows describe the same problem in different inboxes. Never true for gaps.
     pub(crate) fn has_same_cause(&self, other: &Self) -> bool {
         self.since == other.since
             && self.title == other.title
             && self.detail == other.detail
-            && !self.is_exposure()
+            && !self.is_gap()
     }
 }
 
-/// Returns the key of an inbox's exposure. It contains the id and not the name, so that renaming
+/// Returns the key of an inbox's gap. It contains the id and not the name, so that renaming
 /// the inbox keeps the row.
-pub(crate) fn exposure_key(inbox: &Inbox) -> String {
-    format!("{EXPOSURE}{}", inbox.stored.id)
+pub(crate) fn gap_key(inbox: &Inbox) -> String {
+    format!("{GAP_KEY_PREFIX}{}", inbox.stored.id)
 }
 
 pub(super) fn select_sql() -> Sql {

@@ -57,7 +57,7 @@ pub(crate) enum StepOutcome {
     Done,
     /// The step failed, and a later run tries it again.
     Failed(Error),
-    /// The day was not removed, because a row matches `keep_while`. A later run checks again.
+    /// The partition was not removed, because a row matches `keep_while`. A later run checks again.
     Kept(Error),
     /// The removal was not tried, because a standby has an old snapshot. A later run checks again.
     Postponed,
@@ -79,7 +79,8 @@ impl RunRecord {
 }
 
 impl StepRecord {
-    /// Why the step failed, or why `keep_while` kept its day. `None` if it is done or postponed.
+    /// Why the step failed, or why `keep_while` kept its partition. `None` if it is done or
+    /// postponed.
     pub(crate) fn error(&self) -> Option<&Error> {
         match &self.outcome {
             StepOutcome::Done | StepOutcome::Postponed => None,

@@ -158,7 +158,7 @@ pub(super) async fn acknowledge_day(
 ) -> ApiResult<StatusCode> {
     let context = database.command_context(Some(name), body.reason);
     database
-        .execute_and_refresh(acknowledge::lost_days(&context, &[day]))
+        .execute_and_refresh(acknowledge::lost_partitions(&context, &[day]))
         .await?;
     Ok(StatusCode::NO_CONTENT)
 }

@@ -3,11 +3,11 @@
 mod access;
 mod error;
 mod extract;
+mod healthz;
 mod inboxes;
 mod listener;
 mod messages;
 mod openapi;
-mod probes;
 mod routes;
 mod runs;
 mod shutdown;

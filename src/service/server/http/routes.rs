@@ -13,20 +13,20 @@ use tower_http::{
 use utoipa::openapi::OpenApi;
 use utoipa_axum::{router::OpenApiRouter, routes};
 
-use super::{access, error::ApiError, inboxes, messages, openapi, probes, runs, shutdown, views};
+use super::{access, error::ApiError, healthz, inboxes, messages, openapi, runs, shutdown, views};
 use crate::service::{config::Token, server::managed_database::Databases};
 
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(40);
 const MAX_BODY_BYTES: usize = 16 * 1024;
 
-/// Builds all routes. The database of `DATABASE_URL` has its page and API at the root. Named
+/// Builds all routes. The database of `DATABASE_URL` has its web UI and API at the root. Named
 /// databases have them under `/databases/NAME/`, and the root has an overview.
 pub(crate) fn router(databases: Databases, tokens: Vec<Token>, stop: CancellationToken) -> Router {
     let tokens = Arc::new(tokens);
     let (api, mut document) = api_routes().split_for_parts();
     openapi::complete_operations(&mut document);
     let database_routes = with_access_control(
-        api.merge(page_routes()),
+        api.merge(web_ui_routes()),
         &document,
         &tokens,
         "There is no such endpoint. See /openapi.json for the list of endpoints",
@@ -76,7 +76,7 @@ fn api_routes() -> OpenApiRouter {
 }
 
 /// The web pages of one database.
-fn page_routes() -> Router {
+fn web_ui_routes() -> Router {
     Router::new()
         .route("/", get(views::overview))
         .route("/inbox", get(views::inbox))
@@ -85,7 +85,7 @@ fn page_routes() -> Router {
         .route("/run", get(views::run))
 }
 
-/// The page and the API about all databases.
+/// The web UI and the API about all databases.
 fn overview_routes(
     databases: &Databases,
     database_document: OpenApi,
@@ -138,10 +138,10 @@ fn with_access_control(
     // A layer applies only to the routes that were added before it.
     protected
         .layer(access_control)
-        .route("/livez", get(probes::liveness))
-        .route("/readyz", get(probes::liveness))
-        .route("/healthz", get(probes::health))
-        .route("/metrics", get(probes::metrics))
+        .route("/livez", get(healthz::liveness))
+        .route("/readyz", get(healthz::liveness))
+        .route("/healthz", get(healthz::health))
+        .route("/metrics", get(healthz::metrics))
         .route("/page.css", get(views::style))
         .route("/page.js", get(views::script))
         .route("/openapi.json", get(async || document))

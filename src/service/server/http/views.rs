@@ -20,7 +20,7 @@ use crate::service::{
     inbox::QualifiedName,
     server::{
         managed_database::{Databases, ManagedDatabase, snapshots},
-        page::{
+        web_ui::{
             self, DatabasesPage, ErrorPage, Frame, HistoryPage, InboxPage, MessagePage,
             OverviewPage, RunPage,
         },
@@ -162,10 +162,10 @@ fn render(status: StatusCode, page: &impl Template) -> ApiResult<Response> {
 
 pub(super) async fn style() -> impl IntoResponse {
     let headers = [(header::CONTENT_TYPE, "text/css; charset=utf-8")];
-    (headers, page::STYLE)
+    (headers, web_ui::STYLE)
 }
 
 pub(super) async fn script() -> impl IntoResponse {
     let headers = [(header::CONTENT_TYPE, "text/javascript; charset=utf-8")];
-    (headers, page::SCRIPT)
+    (headers, web_ui::SCRIPT)
 }

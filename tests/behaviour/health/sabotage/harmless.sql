@@ -1,4 +1,4 @@
--- Changes after which the verdict stays healthy, and no repair is recorded.
+-- Changes after which the status stays healthy, and no repair is recorded.
 
 vacuum (full, analyze) inbox, {filter}
 

@@ -25,7 +25,7 @@ async fn plan_shows_the_days_to_come() {
             .count()
     };
     assert_eq!(count("create"), 30);
-    // The first day expires after 1 + 7 days, and is removed a day later.
+    // The first partition expires after 1 + 7 days, and is removed a day later.
     assert_eq!((count("detach"), count("drop")), (22, 22));
     assert!(
         run(&database, &["plan", "--days", "1"])

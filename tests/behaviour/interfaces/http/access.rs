@@ -137,7 +137,7 @@ async fn without_tokens_a_reverse_proxy_on_this_host_gives_no_access() {
 async fn more_slow_clients_than_file_descriptors_stop_neither_probes_nor_runs() {
     let scenario = Scenario::inbox().await;
     let service = scenario.inboxd(&["serve"]).limit_files(128).start();
-    service.wait_for_verdict("healthy").await;
+    service.wait_for_status("healthy").await;
     let half_a_body = "PUT /v1/pause HTTP/1.1\r\nhost: localhost\r\n\
                        content-type: application/json\r\ncontent-length: 99\r\n\r\n{";
     let mut clients = Vec::new();

@@ -121,8 +121,8 @@ async fn storm(nodes: &mut [Node; 3], protocol: &str) {
     broker.drained().await;
     let (bad, good): (BTreeSet<_>, BTreeSet<_>) = (0..count).partition(|id| is_malformed(*id));
     assert_worked_once_in_order(&database, good.len()).await;
-    let days = "select count(distinct inbox_day) from inbox";
-    assert_eq!(database.value::<i64>(days).await, 2);
+    let count_days = "select count(distinct inbox_day) from inbox";
+    assert_eq!(database.value::<i64>(count_days).await, 2);
 
     // A malformed message that was sent or delivered twice has two dead letters.
     let mut dead = connected(broker.source_of(DEAD_LETTERS, QUEUE).await).await;

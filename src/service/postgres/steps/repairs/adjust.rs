@@ -18,7 +18,7 @@ use crate::service::{
 pub(crate) const PROPERTIES: Properties = Properties {
     retries: 4,
     waits_for: WaitsFor::Users,
-    reads_whole_days: false,
+    reads_whole_partitions: false,
     history: History::Routine,
 };
 

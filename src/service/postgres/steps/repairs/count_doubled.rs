@@ -1,7 +1,7 @@
-//! Step: counts the messages that an exposure has doubled, and records their number.
+//! Step: counts the messages that a deduplication gap has doubled, and records their number.
 //!
-//! The step reads the keys of all days and changes no row of the inbox. It blocks no insert, and
-//! is cancelled if a migration waits for it.
+//! The step reads the keys of all partitions and changes no row of the inbox. It blocks no insert,
+//! and is cancelled if a migration waits for it.
 
 use crate::service::{
     error::Result,
@@ -18,14 +18,14 @@ use crate::service::{
 pub(crate) const PROPERTIES: Properties = Properties {
     retries: 0,
     waits_for: WaitsFor::Users,
-    reads_whole_days: true,
+    reads_whole_partitions: true,
     // The step writes an event of its own, which has the number.
     history: History::Routine,
 };
 
 pub(crate) async fn apply(session: &mut Session, inbox: &Inbox) -> Result<()> {
-    // The count must see the rows of all transactions that wrote during the exposure. The build of
-    // the filter waits for them, but it may have failed.
+    // The count must see the rows of all transactions that wrote during the deduplication gap. The
+    // build of the filter waits for them, but it may have failed.
     let mut guard = Guard::load_state(session, inbox).await?;
     if guard.state.filter.is_none() {
         writers::wait_for_writers(session, &mut guard).await?;

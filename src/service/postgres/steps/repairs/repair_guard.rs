@@ -19,7 +19,7 @@ use crate::service::{
 pub(crate) const PROPERTIES: Properties = Properties {
     retries: 10,
     waits_for: WaitsFor::Users,
-    reads_whole_days: false,
+    reads_whole_partitions: false,
     history: History::Repair,
 };
 
@@ -36,7 +36,7 @@ pub(crate) async fn require_room_for_filter(session: &mut Session, inbox: &Inbox
         return Ok(());
     }
 
-    // The trial scans whole days. Inserts would queue behind a migration that waits for it.
+    // The trial scans whole partitions. Inserts would queue behind a migration that waits for it.
     session.yields_to_migrations = true;
     let result = filter::try_rebuild(session, inbox).await;
     session.yields_to_migrations = false;

@@ -16,7 +16,7 @@ use crate::service::{
 pub(crate) const PROPERTIES: Properties = Properties {
     retries: 4,
     waits_for: WaitsFor::Users,
-    reads_whole_days: false,
+    reads_whole_partitions: false,
     history: History::Repair,
 };
 
@@ -26,10 +26,14 @@ pub(crate) async fn restore_change_triggers(session: &mut Session, inbox: &Inbox
     let function = Part::Transaction(triggers::create_change_function_sql(inbox));
     lock_limits::execute(session, inbox, function).await?;
 
-    // Each day gets its own transaction, so that inserts wait for only one lock at a time.
-    for day in inbox.days_without_change_trigger().unwrap_or_default() {
-        let mut statements = lock_limits::lock_briefly_sql(inbox, day, LockMode::ShareRowExclusive);
-        statements.extend(triggers::create_on_day_sql(inbox, day));
+    // Each partition gets its own transaction, so that inserts wait for only one lock at a time.
+    for partition in inbox
+        .partitions_without_change_trigger()
+        .unwrap_or_default()
+    {
+        let mut statements =
+            lock_limits::lock_briefly_sql(inbox, partition, LockMode::ShareRowExclusive);
+        statements.extend(triggers::create_on_partition_sql(inbox, partition));
         lock_limits::execute(session, inbox, Part::Transaction(statements)).await?;
     }
     Ok(())

@@ -15,7 +15,7 @@ use crate::service::{
 pub(crate) const PROPERTIES: Properties = Properties {
     retries: 0,
     waits_for: WaitsFor::Writers,
-    reads_whole_days: false,
+    reads_whole_partitions: false,
     history: History::Routine,
 };
 
@@ -24,11 +24,11 @@ pub(crate) const PROPERTIES: Properties = Properties {
 pub(crate) async fn apply(session: &mut Session, inbox: &Inbox, reopen: Option<Day>) -> Result<()> {
     let mut guard = Guard::load(session, inbox.name()).await?;
     let attached = guard.parent.attached_days();
-    let search_all_days = |state: &mut GuardState| {
+    let search_all_partitions = |state: &mut GuardState| {
         state.filter = None;
         state.accept_days(&attached);
     };
-    guard.change(session, search_all_days).await?;
+    guard.change(session, search_all_partitions).await?;
     writers::wait_for_writers(session, &mut guard).await?;
 
     // The guard must accept the day in all transactions before the default may choose it.

@@ -26,24 +26,24 @@ pub(crate) const PROPERTIES: Properties = Properties {
     // The index build is too costly to retry at once. Only `add primary key` is retried.
     retries: 0,
     waits_for: WaitsFor::Snapshots,
-    reads_whole_days: true,
+    reads_whole_partitions: true,
     history: History::Repair,
 };
 
 pub(crate) async fn apply(session: &mut Session, inbox: &Inbox, target: &Target) -> Result<()> {
-    let day = &target.partition;
+    let partition = &target.partition;
     // Keep the suffix short, or long names lose their date and two partitions' indexes collide.
-    let index = day.with_suffix("key");
+    let index = partition.with_suffix("key");
 
-    if let Err(error) = build_index(session, inbox, day, &index).await {
+    if let Err(error) = build_index(session, inbox, partition, &index).await {
         if error.is_unique_violation() {
-            count_doubled(session, inbox, day).await?;
+            count_doubled(session, inbox, partition).await?;
         }
         return Err(error);
     }
 
     // Logical replication needs a primary key to publish the guard's updates of duplicate rows.
-    if !inbox.key.is_nullable() && !has_primary_key(inbox, day) {
+    if !inbox.key.is_nullable() && !has_primary_key(inbox, partition) {
         add_primary_key(session, inbox, target, &index).await?;
     }
     Ok(())
@@ -53,16 +53,16 @@ pub(crate) async fn apply(session: &mut Session, inbox: &Inbox, target: &Target)
 async fn build_index(
     session: &mut Session,
     inbox: &Inbox,
-    day: &QualifiedName,
+    partition: &QualifiedName,
     index: &QualifiedName,
 ) -> Result<()> {
     // An interrupted concurrent build leaves an invalid index of this name, so drop it first.
     let drop_index = Part::Standalone(sql!("drop index concurrently if exists {index}", index));
     // `create index` takes a name without a schema, and uses the schema of the table.
     let create_index = Part::Standalone(sql!(
-        "create unique index concurrently {name} on {day} ({key})",
+        "create unique index concurrently {name} on {partition} ({key})",
         name = Identifier(index.name.clone()),
-        day,
+        partition,
         key = inbox.key.names(),
     ));
 
@@ -79,14 +79,19 @@ async fn build_index(
     result
 }
 
-/// Counts the messages that the day has stored twice, and reports them if their number has grown.
-/// More can follow until an operator deletes the surplus rows, so the number is a lower bound.
-async fn count_doubled(session: &mut Session, inbox: &Inbox, day: &QualifiedName) -> Result<()> {
+/// Counts the messages that the partition has stored twice, and reports them if their number has
+/// grown. More can follow until an operator deletes the surplus rows, so the number is a lower
+/// bound.
+async fn count_doubled(
+    session: &mut Session,
+    inbox: &Inbox,
+    partition: &QualifiedName,
+) -> Result<()> {
     let query = sql!(
         "select to_json(count(*)) from (
-           select from {day} where row({key}) is not null group by {key} having count(*) > 1
+           select from {partition} where row({key}) is not null group by {key} having count(*) > 1
          ) as doubled",
-        day,
+        partition,
         key = inbox.key.names(),
     );
     let messages: i64 = scan_limit::fetch_json(session, &inbox.parent, query).await?;
@@ -96,7 +101,7 @@ async fn count_doubled(session: &mut Session, inbox: &Inbox, day: &QualifiedName
 
     let description = format!(
         "Without its unique index, {} has accepted at least {} twice",
-        day.name,
+        partition.name,
         format::count(messages, "message")
     );
     let event = Event {
@@ -107,28 +112,31 @@ async fn count_doubled(session: &mut Session, inbox: &Inbox, day: &QualifiedName
     store::write(session, statements).await
 }
 
-fn has_primary_key(inbox: &Inbox, day: &QualifiedName) -> bool {
-    let facts = inbox.parent.attached().find(|facts| facts.name == *day);
+fn has_primary_key(inbox: &Inbox, partition: &QualifiedName) -> bool {
+    let facts = inbox
+        .parent
+        .attached()
+        .find(|facts| facts.name == *partition);
     facts.is_some_and(|facts| facts.unique_indexes.iter().any(|index| index.is_primary))
 }
 
-/// Turns the unique index into the day's primary key. This blocks inserts briefly.
+/// Turns the unique index into the partition's primary key. This blocks inserts briefly.
 async fn add_primary_key(
     session: &mut Session,
     inbox: &Inbox,
     target: &Target,
     index: &QualifiedName,
 ) -> Result<()> {
-    let day = &target.partition;
-    let mut statements = vec![lock_limits::yield_to_dump_sql(day, inbox.name())];
+    let partition = &target.partition;
+    let mut statements = vec![lock_limits::yield_to_dump_sql(partition, inbox.name())];
     statements.extend(lock_limits::lock_briefly_sql(
         inbox,
-        day,
+        partition,
         LockMode::AccessExclusive,
     ));
     statements.push(sql!(
-        "alter table {day} add primary key using index {name}",
-        day,
+        "alter table {partition} add primary key using index {name}",
+        partition,
         name = Identifier(index.name.clone()),
     ));
 

@@ -1,0 +1,68 @@
+//! Decides when a deduplication gap begins and ends: a period in which an inbox could accept a
+//! duplicate.
+//!
+//! A gap begins at the last time that its inbox was seen to refuse all duplicates. It ends
+//! with the first run that finds no cause any more. Only its end is an event in the history.
+
+use std::collections::HashMap;
+
+use chrono::{DateTime, TimeDelta, Utc};
+use uuid::Uuid;
+
+use super::{Coverage, SeenProblems, title};
+use crate::service::{
+    format,
+    inbox::{Inbox, QualifiedName},
+    postgres::{
+        Event, EventKind, OpenProblem,
+        store::problems::{UNKNOWN_TIME, gap_key},
+    },
+};
+
+/// Finds the inboxes that could accept a duplicate now. `unique_at` has the last time that each
+/// inbox was seen to refuse all duplicates.
+pub(crate) fn find(
+    inboxes: &[Inbox],
+    unique_at: &HashMap<Uuid, DateTime<Utc>>,
+    now: DateTime<Utc>,
+) -> SeenProblems {
+    let mut gaps = Vec::new();
+    for inbox in inboxes {
+        if let Some(cause) = inbox.gap(now) {
+            let since = unique_at.get(&inbox.stored.id).unwrap_or(&UNKNOWN_TIME);
+            gaps.push(OpenProblem::gap(inbox, cause, *since));
+        }
+    }
+
+    SeenProblems {
+        at: now,
+        problems: gaps,
+        coverage: Coverage::Gaps {
+            keys: inboxes.iter().map(gap_key).collect(),
+        },
+    }
+}
+
+/// Returns the event that reports the period of a gap, and its cause.
+pub(super) fn ended_event(
+    gap: &OpenProblem,
+    inboxes: &[QualifiedName],
+    at: DateTime<Utc>,
+) -> Event {
+    let from = if gap.since == UNKNOWN_TIME {
+        "an unknown time".to_owned()
+    } else {
+        format::timestamp(gap.since)
+    };
+    // Timestamps are printed in whole seconds, so round the end up to cover the whole period.
+    let to = format::timestamp(at + TimeDelta::seconds(1));
+    let summary = format!(
+        "messages that were delivered again between {from} and {to} may have been processed twice"
+    );
+
+    Event {
+        detail: Some(format!("Cause: {}.", gap.title)),
+        // The caller sets the event's inboxes, because there can be several.
+        ..Event::new(EventKind::DeduplicationGap, None, title(inboxes, &summary))
+    }
+}

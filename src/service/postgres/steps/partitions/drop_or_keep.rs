@@ -1,0 +1,77 @@
+//! Steps: drops a detached, expired partition, or stops managing it if `on_expiry = "keep"`.
+//!
+//! Both steps lock only the detached table, and fail at once if any other session uses it.
+
+use super::{
+    attach,
+    detach::{self, Expected},
+};
+use crate::service::{
+    error::{ErrorKind, Result},
+    inbox::Inbox,
+    plan::Target,
+    postgres::{
+        History, Part, Properties, Session, Sql, WaitsFor,
+        ddl::{comments, lock_limits, triggers},
+        store::partitions,
+    },
+};
+
+pub(crate) const DROP: Properties = Properties {
+    retries: 1,
+    waits_for: WaitsFor::Users,
+    reads_whole_partitions: false,
+    history: History::Summary("dropped"),
+};
+
+pub(crate) const KEEP: Properties = Properties {
+    history: History::Summary("detached and kept"),
+    ..DROP
+};
+
+pub(crate) async fn drop_partition(
+    session: &mut Session,
+    inbox: &Inbox,
+    target: &Target,
+) -> Result<()> {
+    let mut statements = lock_limits::drop_table_sql(&target.partition);
+    statements.push(partitions::delete_sql(inbox, &target.partition));
+    check_and_remove(session, inbox, target, statements).await
+}
+
+/// Stops managing a detached partition: removes inboxd's trigger and comment, and leaves the rows.
+pub(crate) async fn keep_partition(
+    session: &mut Session,
+    inbox: &Inbox,
+    target: &Target,
+) -> Result<()> {
+    let table = &target.partition;
+    let mut statements = lock_limits::lock_if_unused_sql(table);
+    // A distributed table has no triggers, and Citus refuses even `drop trigger if exists` on it.
+    if !inbox.parent.is_distributed() {
+        statements.push(triggers::drop_from_partition_sql(table));
+    }
+    statements.push(comments::unmark_sql(table));
+    check_and_remove(session, inbox, target, statements).await
+}
+
+/// Checks again that the partition may be removed, and executes `removal` in the same transaction.
+/// If a row matches `keep_while`, it reattaches the partition and still returns that error.
+async fn check_and_remove(
+    session: &mut Session,
+    inbox: &Inbox,
+    target: &Target,
+    removal: Vec<Sql>,
+) -> Result<()> {
+    let mut statements = detach::check_removal_sql(&target.partition, inbox, Expected::Detached);
+    statements.extend(removal);
+    let result = lock_limits::execute(session, inbox, Part::Transaction(statements)).await;
+
+    // A row began to match `keep_while` during the detach. Reattach, so that workers can find it.
+    if let Err(error) = &result
+        && error.kind == ErrorKind::UnfinishedWork
+    {
+        attach::apply(session, inbox, target).await?;
+    }
+    result
+}

@@ -1,0 +1,356 @@
+//! The HTML templates of the web UI, and their data. Pages are rendered on the server. `page.js`
+//! only refreshes them, and sends button clicks to the API.
+
+mod databases;
+mod text;
+mod tiles;
+
+use std::{cmp::Reverse, sync::Arc};
+
+use askama::Template;
+use chrono::{DateTime, Utc};
+use serde_json::{Map, Value};
+use strum::VariantArray;
+
+pub(super) use self::databases::DatabasesPage;
+use self::{
+    text::{number, polyline, size, unquoted, url_encode},
+    tiles::{Tile, tiles},
+};
+use crate::service::{
+    commands::policy::override_warning,
+    format,
+    health::{InboxView, PartitionState, PartitionView, Problem, Snapshot, Status},
+    inbox::{Day, QualifiedName},
+    postgres::{Event, RunRecord, messages::Message, store::runs::StepOutcome},
+};
+
+pub(super) const STYLE: &str = include_str!("page.css");
+pub(super) const SCRIPT: &str = include_str!("page.js");
+
+/// The overview draws only this many past partitions per inbox, because a retention can be years
+/// long.
+const PAST_PARTITIONS: usize = 14;
+
+/// No bar is lower than this, so that an empty partition is visible.
+const MIN_BAR_PERCENT: i64 = 3;
+
+/// The data of `layout.html`, which all views share.
+pub(super) struct Frame {
+    pub(super) snapshot: Arc<Snapshot>,
+    pub(super) database: String,
+    pub(super) is_one_of_many: bool,
+    /// Whether the page has buttons. A read token may not use them.
+    pub(super) may_change: bool,
+}
+
+#[derive(Template)]
+#[template(
+    path = "overview.html",
+    config = "src/service/server/web_ui/askama.toml"
+)]
+pub(super) struct OverviewPage<'a> {
+    pub(super) frame: &'a Frame,
+}
+
+#[derive(Template)]
+#[template(path = "inbox.html", config = "src/service/server/web_ui/askama.toml")]
+pub(super) struct InboxPage<'a> {
+    pub(super) frame: &'a Frame,
+    pub(super) inbox: InboxView,
+}
+
+#[derive(Template)]
+#[template(
+    path = "message.html",
+    config = "src/service/server/web_ui/askama.toml"
+)]
+pub(super) struct MessagePage<'a> {
+    pub(super) frame: &'a Frame,
+    pub(super) inbox: Option<QualifiedName>,
+    pub(super) key: Vec<String>,
+    pub(super) result: Result<Vec<Message>, String>,
+}
+
+#[derive(Template)]
+#[template(
+    path = "history.html",
+    config = "src/service/server/web_ui/askama.toml"
+)]
+pub(super) struct HistoryPage<'a> {
+    pub(super) frame: &'a Frame,
+    pub(super) inbox: Option<QualifiedName>,
+    pub(super) events: Vec<Event>,
+    pub(super) older: Option<i64>,
+}
+
+#[derive(Template)]
+#[template(path = "run.html", config = "src/service/server/web_ui/askama.toml")]
+pub(super) struct RunPage<'a> {
+    pub(super) frame: &'a Frame,
+    pub(super) run: RunRecord,
+}
+
+#[derive(Template)]
+#[template(path = "error.html", config = "src/service/server/web_ui/askama.toml")]
+pub(super) struct ErrorPage<'a> {
+    pub(super) frame: &'a Frame,
+    pub(super) text: String,
+}
+
+struct SearchForm {
+    inbox: Option<QualifiedName>,
+    /// One input field for each column of the longest key among the searched inboxes.
+    fields: Vec<Field>,
+}
+
+struct Field {
+    label: String,
+    value: String,
+}
+
+impl Frame {
+    fn headline(&self) -> String {
+        let problems = &self.snapshot.problems;
+        match (self.snapshot.status, problems.len()) {
+            (Status::Healthy, _) => "Healthy".into(),
+            (Status::Warning, 1) => "1 warning".into(),
+            (Status::Warning, count) => format!("{count} warnings"),
+            (Status::Failing, _) if self.snapshot.stale => "Database unavailable".into(),
+            (Status::Failing, _) => "Failing".into(),
+        }
+    }
+
+    /// The problems that affect this inbox.
+    fn problems_of(&self, inbox: &InboxView) -> Vec<&Problem> {
+        self.snapshot
+            .problems
+            .iter()
+            .filter(|problem| problem.inboxes.contains(&inbox.name))
+            .collect()
+    }
+
+    /// Formats a time as `21:24`, with the date in front if it is not today.
+    fn time(&self, instant: &DateTime<Utc>) -> String {
+        let today = self.snapshot.observed_at.map(Day::containing);
+        let is_today = today == Some(Day::containing(*instant));
+        let pattern = if is_today { "%H:%M" } else { "%a %-d %b %H:%M" };
+        instant.format(pattern).to_string()
+    }
+
+    /// The form that searches one inbox, or all of them. Its fields are filled in with `values`.
+    fn search_form(&self, inbox: &Option<QualifiedName>, values: &[String]) -> SearchForm {
+        let mut keys: Vec<&[String]> = self
+            .snapshot
+            .inboxes
+            .iter()
+            .filter(|view| inbox.as_ref().is_none_or(|name| view.name == *name))
+            .map(|view| view.key.as_slice())
+            .collect();
+        // If all inboxes have the same key, one entry remains, and the labels can name its columns.
+        keys.dedup();
+
+        // Without any inbox, the form still has one field.
+        let longest_key = keys.iter().map(|key| key.len()).max().unwrap_or(1);
+        let fields = (0..longest_key)
+            .map(|index| Field {
+                label: field_label(&keys, index),
+                value: values.get(index).cloned().unwrap_or_default(),
+            })
+            .collect();
+        SearchForm {
+            inbox: inbox.clone(),
+            fields,
+        }
+    }
+}
+
+impl OverviewPage<'_> {
+    /// The sentence after the headline. Only a failing inbox counts as affected.
+    fn summary(&self) -> String {
+        let snapshot = &self.frame.snapshot;
+        let Some(observed_at) = snapshot.observed_at else {
+            return "inboxd has not yet read the state of the inboxes.".into();
+        };
+
+        let all = snapshot.inboxes.len();
+        let affected = snapshot
+            .inboxes
+            .iter()
+            .filter(|inbox| inbox.status == Status::Failing)
+            .count();
+
+        if snapshot.stale {
+            let time = observed_at.format("%H:%M:%S");
+            format!(
+                "Failing inboxes: {affected} of {all}. This page shows the last known state, \
+                 from {time} UTC."
+            )
+        } else if affected > 0 {
+            format!("Failing inboxes: {affected} of {all}.")
+        } else if all == 0 {
+            "No inbox was found in this database.".into()
+        } else {
+            traffic_summary(&snapshot.inboxes)
+        }
+    }
+
+    /// The inboxes, the worst first.
+    fn inboxes(&self) -> Vec<&InboxView> {
+        let mut inboxes: Vec<&InboxView> = self.frame.snapshot.inboxes.iter().collect();
+        inboxes.sort_by_key(|inbox| Reverse(inbox.status));
+        inboxes
+    }
+}
+
+/// Says whether messages arrive. A healthy inbox does not show that the consumers' inserts succeed.
+fn traffic_summary(inboxes: &[InboxView]) -> String {
+    let rates: Vec<Option<u64>> = inboxes.iter().map(|inbox| inbox.new_per_minute).collect();
+    let (all, idle) = (
+        rates.len(),
+        rates.iter().filter(|rate| **rate == Some(0)).count(),
+    );
+    if idle == all {
+        "inboxd has seen no new message in the last minute.".into()
+    } else if idle > 0 {
+        format!("{idle} of {all} inboxes had no new message in the last minute.")
+    } else if rates.contains(&None) {
+        "inboxd has found nothing that makes inserts fail.".into()
+    } else {
+        "New messages are arriving.".into()
+    }
+}
+
+impl InboxPage<'_> {
+    fn tiles(&self) -> [Tile; 5] {
+        let inboxes = std::slice::from_ref(&self.inbox);
+        tiles(inboxes, &self.frame.snapshot.observed_at)
+    }
+
+    /// The height of a partition's bar, in percent of the tallest.
+    fn bar_height(&self, partition: &PartitionView) -> i64 {
+        let most_rows = self
+            .inbox
+            .partitions
+            .iter()
+            .filter_map(|partition| partition.rows_estimate)
+            .max()
+            .unwrap_or_default();
+        let rows = partition.rows_estimate.unwrap_or_default();
+
+        let percent = 100 * rows / most_rows.max(1);
+        percent.max(MIN_BAR_PERCENT)
+    }
+
+    /// The day that a partition's button applies to. An adopted table is one partition for many
+    /// days, so if one of those is on hold, the button must release that day.
+    fn day_to_act_on(&self, partition: &PartitionView) -> Option<Day> {
+        let held = self
+            .inbox
+            .holds
+            .keys()
+            .find(|day| overlaps_day(partition, day));
+        held.copied().or(partition.day)
+    }
+
+    /// Lists the inbox's settings under the names that the configuration file uses.
+    fn policy_rows(&self) -> Vec<(String, String)> {
+        let mut settings = match serde_json::json!(self.inbox.policy) {
+            Value::Object(settings) => settings,
+            // A table that is not an inbox has no policy.
+            _ => Map::new(),
+        };
+        settings.insert("retention".into(), self.inbox.retention_text().into());
+        if let Some(policy) = &self.inbox.policy {
+            let delay = format::duration(policy.removal_delay);
+            settings.insert("removal_delay".into(), delay.into());
+        }
+        settings.insert(
+            "partition_by".into(),
+            self.inbox.partition_by.to_string().into(),
+        );
+
+        settings
+            .into_iter()
+            .map(|(name, value)| (name, unquoted(&value)))
+            .collect()
+    }
+
+    fn policy_warning(&self) -> Option<String> {
+        self.inbox.pending_change.as_deref().map(override_warning)
+    }
+}
+
+impl MessagePage<'_> {
+    /// The query string that identifies a message in the API.
+    fn api_query(&self, message: &Message) -> String {
+        let inbox = url_encode(&message.inbox);
+        let key: Vec<String> = self.key.iter().map(url_encode).collect();
+        format!("inbox={inbox}&key={}", key.join("&key="))
+    }
+}
+
+/// The label of a search field. It names the column if all searched inboxes have the same key.
+fn field_label(keys: &[&[String]], index: usize) -> String {
+    if let [key] = keys {
+        key[index].clone()
+    } else if index == 0 {
+        "message key".into()
+    } else {
+        format!("key column {}, if any", index + 1)
+    }
+}
+
+/// Whether the range of a partition includes any part of a day.
+fn overlaps_day(partition: &PartitionView, day: &Day) -> bool {
+    let starts_before_day_ends = partition.from.is_none_or(|from| from < day.end());
+    let ends_after_day_starts = partition.to.is_none_or(|to| day.start() < to);
+    starts_before_day_ends && ends_after_day_starts
+}
+
+/// The number of old partitions that the overview leaves out. It never leaves out a partition that
+/// is held, lost or expiring, or any later one.
+fn hidden_partition_count(inbox: &InboxView) -> usize {
+    let is_past = |partition: &PartitionView| partition.state == PartitionState::Past;
+    let past_partitions = inbox
+        .partitions
+        .iter()
+        .filter(|partition| is_past(partition))
+        .count();
+    let surplus = past_partitions.saturating_sub(PAST_PARTITIONS);
+
+    match inbox
+        .partitions
+        .iter()
+        .position(|partition| !is_past(partition))
+    {
+        Some(first_to_show) => surplus.min(first_to_show),
+        // All partitions are in the past, so today has none. Show them all.
+        None => 0,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_summary_says_that_messages_arrive_only_if_every_inbox_has_had_one() {
+        for (rates, expected) in [
+            (&[Some(5), Some(1)][..], "are arriving"),
+            (&[Some(0)], "has seen no new message"),
+            (
+                &[Some(5), Some(0), None],
+                "1 of 3 inboxes had no new message",
+            ),
+            (&[Some(5), None], "has found nothing"),
+        ] {
+            let view = |&new_per_minute| InboxView {
+                new_per_minute,
+                ..InboxView::default()
+            };
+            let summary = traffic_summary(&Vec::from_iter(rates.iter().map(view)));
+            assert!(summary.contains(expected), "{summary}");
+        }
+    }
+}
