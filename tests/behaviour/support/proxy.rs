@@ -15,17 +15,48 @@ enum Mode {
     Cut,
 }
 
+/// What becomes of the server's side of a silent connection. The client's side stays open.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum ServerSide {
+    /// The server keeps the session, as it does behind a load balancer.
+    Open,
+    /// The session ends, as it does in a failover.
+    Closed,
+}
+
+/// The first thing that a silent connection loses.
+#[derive(Debug, Clone, Copy)]
+pub(crate) enum Loss {
+    /// The request that contains this text.
+    Request(&'static str),
+    /// The answer to the request that contains this text.
+    AnswerTo(&'static str),
+}
+
 struct Route {
     target: u16,
     swallowed: Option<&'static str>,
+    planned_silence: Option<(Loss, ServerSide)>,
     replaced: Vec<(Vec<u8>, Vec<u8>)>,
     requests: u64,
+    connections: u64,
+}
+
+impl Route {
+    /// Takes the planned silence, if it begins with this request.
+    fn take_silence(&mut self, request: &[u8]) -> Option<(Loss, ServerSide)> {
+        self.planned_silence.take_if(|(loss, _)| {
+            let (Loss::Request(text) | Loss::AnswerTo(text)) = loss;
+            String::from_utf8_lossy(request).contains(*text)
+        })
+    }
 }
 
 /// Listens on a port of its own until it is dropped.
 pub(crate) struct Proxy {
     pub(crate) port: u16,
     mode: watch::Sender<Mode>,
+    silence: watch::Sender<ServerSide>,
     route: Arc<Mutex<Route>>,
     listening: AbortHandle,
 }
@@ -39,18 +70,24 @@ impl Proxy {
         let route = Arc::new(Mutex::new(Route {
             target,
             swallowed: None,
+            planned_silence: None,
             replaced: Vec::new(),
             requests: 0,
+            connections: 0,
         }));
-        let shared = route.clone();
+        let silence = watch::Sender::new(ServerSide::Open);
+        let (shared, silencer) = (route.clone(), silence.clone());
         let listening = tokio::spawn(async move {
             while let Ok((client, _)) = listener.accept().await {
-                tokio::spawn(forward(client, shared.clone(), follow.clone()));
+                shared.lock().unwrap().connections += 1;
+                let silence = silencer.subscribe();
+                tokio::spawn(serve(client, shared.clone(), follow.clone(), silence));
             }
         });
         Self {
             port,
             mode,
+            silence,
             route,
             listening: listening.abort_handle(),
         }
@@ -67,6 +104,21 @@ impl Proxy {
         self.route.lock().unwrap().swallowed = Some(request);
     }
 
+    /// The present connections forward nothing more, not even their end. New connections work.
+    pub(crate) fn silence(&self, server_side: ServerSide) {
+        self.silence.send_replace(server_side);
+    }
+
+    /// Silences only the next connection that sends a certain request.
+    pub(crate) fn silence_at(&self, loss: Loss, server_side: ServerSide) {
+        self.route.lock().unwrap().planned_silence = Some((loss, server_side));
+    }
+
+    /// Whether the request of [`Proxy::silence_at`] is still to come.
+    pub(crate) fn is_silence_pending(&self) -> bool {
+        self.route.lock().unwrap().planned_silence.is_some()
+    }
+
     /// Forwards new connections to another port, as a changed DNS record does.
     pub(crate) fn redirect(&self, target: u16) {
         self.route.lock().unwrap().target = target;
@@ -80,6 +132,11 @@ impl Proxy {
     /// How many requests have passed. Those that a client has sent together count as one.
     pub(crate) fn requests(&self) -> u64 {
         self.route.lock().unwrap().requests
+    }
+
+    /// How many connections clients have opened, including those that have ended.
+    pub(crate) fn connections(&self) -> u64 {
+        self.route.lock().unwrap().connections
     }
 
     /// Closes every connection, and each new one until [`Proxy::restore`].
@@ -100,16 +157,43 @@ impl Drop for Proxy {
     }
 }
 
-async fn forward(client: TcpStream, route: Arc<Mutex<Route>>, mut mode: watch::Receiver<Mode>) {
+async fn serve(
+    mut client: TcpStream,
+    route: Arc<Mutex<Route>>,
+    mut mode: watch::Receiver<Mode>,
+    mut silence: watch::Receiver<ServerSide>,
+) {
     let target = route.lock().unwrap().target;
-    let Ok(server) = TcpStream::connect(("127.0.0.1", target)).await else {
+    let Ok(mut server) = TcpStream::connect(("127.0.0.1", target)).await else {
         return;
     };
     for socket in [&client, &server] {
         socket.set_nodelay(true).unwrap(); // as the clients do
     }
-    let (mut from_client, mut to_client) = client.into_split();
-    let (mut from_server, mut to_server) = server.into_split();
+
+    let server_side = tokio::select! {
+        biased;
+        Ok(()) = silence.changed() => Some(*silence.borrow()),
+        server_side = forward(&mut client, &mut server, &route, mode.clone()) => server_side,
+    };
+    match server_side {
+        None => return,
+        Some(ServerSide::Closed) => drop(server),
+        Some(ServerSide::Open) => {}
+    }
+    let _ = mode.wait_for(|mode| *mode == Mode::Cut).await;
+}
+
+/// Forwards in both directions. Returns `None` when the connection ends, or else the state of the
+/// server's side when a planned silence begins.
+async fn forward(
+    client: &mut TcpStream,
+    server: &mut TcpStream,
+    route: &Mutex<Route>,
+    mut mode: watch::Receiver<Mode>,
+) -> Option<ServerSide> {
+    let (mut from_client, mut to_client) = client.split();
+    let (mut from_server, mut to_server) = server.split();
     let current = mode.clone();
     let is_silent = AtomicBool::new(false);
     let requests = async {
@@ -121,13 +205,19 @@ async fn forward(client: TcpStream, route: Arc<Mutex<Route>>, mut mode: watch::R
             if route.lock().unwrap().swallowed.take_if(is_sent).is_some() {
                 is_silent.store(true, Ordering::SeqCst);
             }
-            if to_server.write_all(&buffer[..length]).await.is_err() {
+            let silence = route.lock().unwrap().take_silence(&buffer[..length]);
+            let is_lost = matches!(silence, Some((Loss::Request(_), _)));
+            if !is_lost && to_server.write_all(&buffer[..length]).await.is_err() {
                 break;
+            }
+            if let Some((_, server_side)) = silence {
+                return Some(server_side);
             }
         }
         if is_silent.load(Ordering::SeqCst) {
             std::future::pending().await
         }
+        None
     };
     let answers = async {
         let mut buffer = vec![0; 65_536];
@@ -145,8 +235,8 @@ async fn forward(client: TcpStream, route: Arc<Mutex<Route>>, mut mode: watch::R
         }
     };
     tokio::select! {
-        _ = requests => {}
-        () = answers => {}
-        _ = mode.wait_for(|mode| *mode == Mode::Cut) => {}
+        server_side = requests => server_side,
+        () = answers => None,
+        _ = mode.wait_for(|mode| *mode == Mode::Cut) => None,
     }
 }
