@@ -70,11 +70,21 @@
 //!
 //! | Feature | What it adds |
 //! | --- | --- |
+//! | `broker` (default) | [`consumer::broker`]. Each of the next four features turns it on. |
 //! | `rabbitmq` | `RabbitSource`, with TLS support, and a re-export of the client `lapin`. |
 //! | `nats` | `NatsSource`. You open the connection with `consumer::broker::async_nats`. |
 //! | `kafka` | `KafkaSource`, with gzip, snappy, lz4 and zstd. It needs a C compiler and make. |
 //! | `kafka-tls` | `kafka`, plus TLS and SCRAM. It also needs OpenSSL's headers and pkg-config. |
 //! | `service` (default) | The program `inboxd`. It has no API, so turn it off in a consumer. |
+//!
+//! [`consumer::Inbox`] needs no feature.
+//!
+#![cfg_attr(
+    not(feature = "broker"),
+    doc = "[`consumer::broker`]: #features",
+    doc = "[`consumer::broker::Consumer::new`]: #features",
+    doc = "[`consumer::broker::MemorySource`]: #features"
+)]
 
 mod clock;
 pub mod consumer;

@@ -10,7 +10,7 @@ use super::BoxError;
 /// A handler can return a `Failure` directly, inside an `anyhow::Error`, or inside a variant of its
 /// own error type. Such a variant must be marked `#[from]`, `#[source]` or `#[error(transparent)]`.
 ///
-/// A [`Consumer`](super::broker::Consumer) carries out the handler's choice. If you call
+/// A `broker::Consumer` carries out the handler's choice. If you call
 /// [`Inbox::process`](super::Inbox::process) yourself, it returns an error, and
 /// [`Error::disposition`](super::Error::disposition) tells you what to do with the message.
 ///
@@ -70,9 +70,8 @@ impl Failure {
     /// Creates a failure that causes the message to be retried, as any other error from a handler
     /// does. When the message has used up its attempts, it is moved to the dead-letter queue.
     ///
-    /// If 10 different messages fail in a row (the default threshold), the consumer
-    /// [pauses](super::broker#if-every-message-fails). Do not rely on that during an outage of
-    /// another service, but return [`Failure::retry_after`].
+    /// If 10 different messages fail in a row (the default threshold), the consumer pauses. Do not
+    /// rely on that during an outage of another service, but return [`Failure::retry_after`].
     pub fn retry(reason: impl Into<BoxError>) -> Self {
         Self(Request::Retry(reason.into()))
     }
@@ -81,8 +80,7 @@ impl Failure {
     /// while another service that the handler needs is unavailable.
     ///
     /// This failure does not use up any of the message's attempts, so the number of retries is
-    /// unlimited. To give up eventually, check
-    /// [`Delivery::attempt`](super::broker::Delivery::attempt) in the handler, and return
+    /// unlimited. To give up eventually, check `Delivery::attempt` in the handler, and return
     /// [`Failure::reject`].
     pub fn retry_after(pause: Duration, reason: impl Into<BoxError>) -> Self {
         Self(Request::RetryAfter(pause, reason.into()))

@@ -12,11 +12,17 @@
 //!
 //! The inbox does not have to be managed by inboxd. Everything in this module also works with an
 //! ordinary table that has a unique key.
-
+//!
+#![cfg_attr(not(feature = "broker"), doc = "[`broker`]: crate#features")]
+#![cfg_attr(
+    not(feature = "broker"),
+    allow(dead_code, reason = "some shared items serve only `broker`")
+)]
 #![warn(missing_debug_implementations, unnameable_types)]
 
 mod backoff;
 mod batch;
+#[cfg(feature = "broker")]
 pub mod broker;
 mod causes;
 mod classify;
