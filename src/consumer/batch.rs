@@ -19,8 +19,10 @@ pub(super) fn split(len: usize, culprit: Option<usize>) -> Vec<Range<usize>> {
 /// What is known about the failure of a batch, apart from its error.
 #[derive(Clone, Copy, Default)]
 pub(super) struct Evidence {
-    /// The index of the message whose handler has failed.
+    /// The index of the message whose handler has failed, if that call had no other message.
     pub(super) culprit: Option<usize>,
+    /// Whether the failure occurred during a call of the handler.
+    pub(super) is_in_handler: bool,
     /// Whether the previous attempt has failed with the same kind of error.
     pub(super) is_repeated: bool,
 }
@@ -39,7 +41,9 @@ pub(super) fn is_worth_splitting(error: &Error, evidence: Evidence) -> bool {
     match Blame::of(error.kind) {
         Blame::Message | Blame::Unclear => true,
         Blame::Nobody => error.kind == ErrorKind::Conflict || has_culprit || evidence.is_repeated,
-        Blame::Outage => evidence.is_repeated && (has_culprit || error.is_statement_timeout()),
+        Blame::Outage => {
+            evidence.is_repeated && (evidence.is_in_handler || error.is_statement_timeout())
+        }
     }
 }
 

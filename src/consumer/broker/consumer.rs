@@ -15,7 +15,7 @@ use super::{
     health::{Health, Status},
     receiving::{id_source::IdSource, receiver::Receiver},
     retrying::pause::Pause,
-    settings::Settings,
+    settings::{HandlerKind, Settings},
     source::Source,
     timeouts,
 };
@@ -132,9 +132,10 @@ impl Consumer {
     /// for a batch to fill. `size` is limited to the range from 1 to [`Inbox::MAX_BATCH`]. By
     /// default, each message has its own transaction.
     ///
-    /// The handler still runs once for each message. If the handler fails, the whole batch is
-    /// rolled back, and the failed message is retried separately from the others. A failure within
-    /// a batch does not use up an attempt.
+    /// [`Consumer::run`] still calls its handler for each message, whereas
+    /// [`Consumer::run_batches`] calls it once for the batch. If the handler fails, the whole batch
+    /// is rolled back, and the failed message is retried separately from the others. A failure
+    /// within a batch does not use up an attempt.
     ///
     /// Concurrent batches that update the same rows can deadlock, which reduces throughput. To
     /// avoid deadlocks, use the key of those rows as the ordering key in [`Consumer::ordered_by`],
@@ -312,8 +313,8 @@ impl Consumer {
     /// - Kafka refuses the member, for example because its `group.instance.id` is in use.
     /// - A message is damaged, or the broker's client library cannot parse it or has failed.
     pub async fn run<S, F, E>(
-        mut self,
-        mut source: S,
+        self,
+        source: S,
         shutdown: impl Future,
         handler: impl FnOnce(HandlerTransaction, Delivery) -> F + Clone,
     ) -> Result<(), Error>
@@ -322,7 +323,107 @@ impl Consumer {
         F: Future<Output = Result<(), E>>,
         E: Into<BoxError>,
     {
-        let handler = move |transaction, delivery| handler(transaction, delivery).err_into();
+        // With `HandlerKind::PerMessage`, each call has exactly one delivery.
+        let handler = move |transaction, mut deliveries: Vec<Delivery>| {
+            handler(transaction, deliveries.remove(0))
+        };
+        self.run_until_shutdown(source, shutdown, handler).await
+    }
+
+    /// Processes messages as [`Consumer::run`] does, but calls `handler` only once for each
+    /// transaction, so that it can write the work of a whole batch with one statement. Set the size
+    /// of the batches with [`Consumer::with_batches`], or each will have only one message.
+    ///
+    /// The handler gets the new messages of the batch, in the order in which they were received.
+    /// The list is never empty, and contains no duplicates. **If the handler returns `Ok`, all of
+    /// these messages count as processed,** including any that it has skipped.
+    ///
+    /// **A batch can contain several messages with the same ordering key.** If several of them
+    /// match the same row, `update … from unnest(…)` applies only one, and silently loses the
+    /// others. Combine such messages first, as the example does with `group by`.
+    ///
+    /// # If the handler fails
+    /// The whole batch is rolled back, and is retried as follows:
+    ///
+    /// - After an error, a panic, a timeout or [`Failure::reject`], the batch is halved, until the
+    ///   message at fault is alone. Only then can that message use up an attempt or be
+    ///   dead-lettered. The other messages are committed, and each ordering key keeps its order.
+    /// - After [`Failure::retry_after`], the whole batch waits for the requested time. If it is
+    ///   postponed again, it is halved, and both halves wait. Each postponement increases
+    ///   [`Delivery::attempt`] for all messages of the batch.
+    /// - While the database is unavailable, the batch keeps its size. It is halved if the handler
+    ///   itself keeps getting such an error, because one message may be crashing the session.
+    ///
+    /// # Tracing
+    /// A call with several messages runs in a span of its own, which is named `process` and is
+    /// linked to [the span of each message](Consumer::with_span_hook).
+    ///
+    /// # Errors
+    /// Returns an error in the same cases as [`Consumer::run`].
+    ///
+    /// # Examples
+    /// ```no_run
+    /// use std::time::Duration;
+    /// use inboxd::consumer::{Failure, HandlerTransaction, broker::{Consumer, Delivery, Source}};
+    ///
+    /// async fn book(mut work: HandlerTransaction, batch: Vec<Delivery>) -> anyhow::Result<()> {
+    ///     let (mut accounts, mut amounts) = (Vec::new(), Vec::new());
+    ///     for delivery in &batch {
+    ///         let (account, cents): (String, i64) =
+    ///             serde_json::from_slice(&delivery.payload).map_err(Failure::reject)?;
+    ///         accounts.push(account);
+    ///         amounts.push(cents);
+    ///     }
+    ///     let update = sqlx::query(
+    ///         "update accounts set balance = balance + total
+    ///         from (select id, sum(cents) as total
+    ///             from unnest($1::text[], $2::bigint[]) as payments (id, cents)
+    ///             group by id) as totals
+    ///         where accounts.id = totals.id",
+    ///     );
+    ///     update.bind(accounts).bind(amounts).execute(&mut *work).await?;
+    ///     Ok(())
+    /// }
+    ///
+    /// # async fn example(consumer: Consumer, source: impl Source) -> anyhow::Result<()> {
+    /// consumer
+    ///     .with_batches(100, Duration::from_millis(10))
+    ///     .run_batches(source, tokio::signal::ctrl_c(), book)
+    ///     .await?;
+    /// # Ok(())
+    /// # }
+    /// ```
+    ///
+    /// [`Failure::reject`]: crate::consumer::Failure::reject
+    /// [`Failure::retry_after`]: crate::consumer::Failure::retry_after
+    pub async fn run_batches<S, F, E>(
+        mut self,
+        source: S,
+        shutdown: impl Future,
+        handler: impl FnOnce(HandlerTransaction, Vec<Delivery>) -> F + Clone,
+    ) -> Result<(), Error>
+    where
+        S: Source,
+        F: Future<Output = Result<(), E>>,
+        E: Into<BoxError>,
+    {
+        self.settings.handler_kind = HandlerKind::PerBatch;
+        self.run_until_shutdown(source, shutdown, handler).await
+    }
+
+    /// Consumes with either kind of handler, and then disconnects from the broker.
+    async fn run_until_shutdown<S, F, E>(
+        mut self,
+        mut source: S,
+        shutdown: impl Future,
+        handler: impl FnOnce(HandlerTransaction, Vec<Delivery>) -> F + Clone,
+    ) -> Result<(), Error>
+    where
+        S: Source,
+        F: Future<Output = Result<(), E>>,
+        E: Into<BoxError>,
+    {
+        let handler = move |transaction, deliveries| handler(transaction, deliveries).err_into();
         // `shutdown` only cancels this token, so that transactions in progress can finish. They are
         // dropped if `shutdown_is_overdue` completes first.
         let stopping = CancellationToken::new();
@@ -359,7 +460,7 @@ impl Consumer {
         &mut self,
         source: &mut S,
         stopping: &CancellationToken,
-        handler: impl FnOnce(HandlerTransaction, Delivery) -> F + Clone,
+        handler: impl FnOnce(HandlerTransaction, Vec<Delivery>) -> F + Clone,
     ) -> Result<(), Error>
     where
         S: Source,

@@ -3,7 +3,8 @@
 //! You write a *handler*, a function that does the work of one message in a database transaction. A
 //! [`Consumer`] receives messages, skips duplicates, runs your handler, and acknowledges each
 //! message after the commit. It retries failed messages, and *dead-letters* those that keep
-//! failing, which means that it moves them to a dead-letter queue.
+//! failing, which means that it moves them to a dead-letter queue. For a higher throughput,
+//! [`Consumer::run_batches`] takes a handler for whole batches.
 //!
 //! The messages come from a [`Source`]. Use `RabbitSource`, `KafkaSource` or `NatsSource`, each of
 //! which requires its broker's [Cargo feature](crate#features). In tests, use [`MemorySource`].

@@ -21,6 +21,13 @@ type FindKey = dyn Fn(&Delivery) -> Option<String> + Send + Sync;
 type FindValue = dyn Fn(&Delivery) -> Result<Option<Vec<u8>>, BoxError> + Send + Sync;
 pub(crate) type SpanHook = dyn Fn(&Span, &Delivery) + Send + Sync;
 
+/// How often the handler is called in one transaction.
+#[derive(Clone, Copy)]
+pub(crate) enum HandlerKind {
+    PerMessage,
+    PerBatch,
+}
+
 /// The settings of a consumer. The method of `Consumer` that sets one describes it.
 pub(crate) struct Settings {
     pub(crate) name: String,
@@ -36,6 +43,7 @@ pub(crate) struct Settings {
     pub(crate) span_hook: Option<Box<SpanHook>>,
     pub(crate) concurrency: usize,
     pub(crate) demand: Demand,
+    pub(crate) handler_kind: HandlerKind,
     pub(crate) batch_size: usize,
     pub(crate) batch_wait: Duration,
     pub(crate) retry: RetryPolicy,
@@ -60,6 +68,7 @@ impl Settings {
             // Half of the pool leaves a second connection for each handler.
             concurrency: (connections / 2).clamp(1, MAX_DEFAULT_CONCURRENCY),
             demand: Demand::default(),
+            handler_kind: HandlerKind::PerMessage,
             batch_size: 1,
             batch_wait: Duration::ZERO,
             retry: RetryPolicy::default(),

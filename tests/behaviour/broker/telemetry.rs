@@ -40,6 +40,29 @@ async fn a_handler_runs_in_a_span_with_the_names_of_opentelemetry() {
 }
 
 #[tokio::test]
+async fn a_handler_of_batches_runs_in_a_span_that_counts_its_messages() {
+    let database = prepared().await;
+    let log = tempfile::NamedTempFile::new().unwrap();
+    let subscriber = tracing_subscriber::fmt()
+        .with_ansi(false)
+        .with_writer(log.reopen().unwrap());
+    // With only one subscriber, a span that another test's thread meets first would stay disabled.
+    let _second = tracing::Dispatch::new(tracing_subscriber::registry());
+    let _default = tracing::subscriber::set_default(subscriber.finish());
+
+    let source = MemorySource::new(numbered(0..3, 1));
+    let consumer = consumer(&database.pool).with_batches(3, PATIENCE);
+    let run = consumer.run_batches(source, pending::<()>(), async |_, _| {
+        tracing::info!("booked");
+        anyhow::Ok(())
+    });
+    timeout(PATIENCE, run).await.unwrap().unwrap();
+    let log = std::fs::read_to_string(log).unwrap();
+    let line = log.lines().find(|line| line.ends_with("booked")).unwrap();
+    assert!(line.contains("messaging.batch.message_count=3"), "{line}");
+}
+
+#[tokio::test]
 async fn duplicates_retries_and_dead_letters_are_counted() {
     let database = prepared().await;
     let recorder = metrics_exporter_prometheus::PrometheusBuilder::new().build_recorder();

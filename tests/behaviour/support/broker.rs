@@ -70,6 +70,26 @@ pub(crate) async fn record(
     Ok(())
 }
 
+/// Records the work of a whole batch with one statement, in the order of the batch.
+pub(crate) async fn record_batch(
+    transaction: &mut HandlerTransaction,
+    batch: &[Delivery],
+) -> anyhow::Result<()> {
+    let ids: Vec<_> = batch.iter().map(|delivery| delivery.id.as_str()).collect();
+    let keys: Vec<_> = batch.iter().map(|delivery| delivery.key.clone()).collect();
+    let attempts: Vec<_> = batch
+        .iter()
+        .map(|delivery| delivery.attempt as i32)
+        .collect();
+    sqlx::query("insert into work (id, key, attempt) select * from unnest($1, $2, $3)")
+        .bind(ids)
+        .bind(keys)
+        .bind(attempts)
+        .execute(&mut **transaction)
+        .await?;
+    Ok(())
+}
+
 /// A handler that records its work, and then fails as its message says.
 pub(crate) async fn work(
     transaction: HandlerTransaction,

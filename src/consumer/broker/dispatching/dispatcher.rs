@@ -75,7 +75,7 @@ impl<'a, R: Receipt> Dispatcher<'a, R> {
     pub(crate) async fn run<F>(
         mut self,
         deliveries: impl Stream<Item = Result<Received<R>, Error>>,
-        handler: impl FnOnce(HandlerTransaction, Delivery) -> F + Clone,
+        handler: impl FnOnce(HandlerTransaction, Vec<Delivery>) -> F + Clone,
     ) -> Result<(), Error>
     where
         F: Future<Output = Result<(), BoxError>>,

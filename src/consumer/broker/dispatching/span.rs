@@ -1,4 +1,4 @@
-//! The span of one attempt at a message, with the field names of OpenTelemetry.
+//! The spans of one attempt at a message or a batch, with the field names of OpenTelemetry.
 
 use tracing::{Span, field::Empty};
 
@@ -28,6 +28,28 @@ pub(crate) fn for_attempt(system: &str, delivery: &Delivery, hook: Option<&SpanH
     if let Some(hook) = hook {
         // A panic in the user's tracing hook must not fail the message, so it is ignored.
         let _ = panics::catch(|| hook(&span, delivery));
+    }
+    span
+}
+
+/// The span in which the handler runs for the messages with these indexes. A single message uses
+/// its own. Several can belong to different traces, so they get a new span with a link to each.
+pub(crate) fn for_call(system: &str, spans: &[Span], indexes: &[usize]) -> Span {
+    if let [index] = indexes {
+        return spans[*index].clone();
+    }
+
+    let span = tracing::info_span!(
+        parent: None,
+        "process",
+        otel.kind = "consumer",
+        messaging.system = system,
+        messaging.operation.name = "process",
+        "messaging.operation.type" = "process",
+        messaging.batch.message_count = indexes.len(),
+    );
+    for index in indexes {
+        span.follows_from(&spans[*index]);
     }
     span
 }

@@ -24,7 +24,7 @@ use crate::consumer::{
             pause::{Attempt, Pause},
             retry_limits::Decision,
         },
-        settings::Settings,
+        settings::{HandlerKind, Settings},
         source::Receipt,
         timeouts::{self, ANSWER_TIMEOUT},
     },
@@ -66,16 +66,42 @@ pub(crate) enum Ending {
 /// An attempt that has failed.
 struct Failed {
     error: Error,
-    /// The index of the message whose handler has failed, if it was a handler.
-    culprit: Option<usize>,
+    /// The indexes of the messages that the handler had at the time. Empty if it was not running.
+    in_handler: Vec<usize>,
     has_reached_handler: bool,
+}
+
+impl Failed {
+    /// The index of the message at fault, which is known if the handler had no other message.
+    fn culprit(&self) -> Option<usize> {
+        match self.in_handler[..] {
+            [index] => Some(index),
+            _ => None,
+        }
+    }
+
+    fn evidence<R>(&self, batch: &[Held<R>]) -> Evidence {
+        let is_in_handler = !self.in_handler.is_empty();
+        let repeats_for = |index: usize| batch[index].history.is_repeated(&self.error);
+        let is_repeated = if is_in_handler {
+            // New messages may have joined the batch since its last failure.
+            self.in_handler.iter().copied().any(repeats_for)
+        } else {
+            repeats_for(0)
+        };
+        Evidence {
+            culprit: self.culprit(),
+            is_in_handler,
+            is_repeated,
+        }
+    }
 }
 
 impl From<Error> for Failed {
     fn from(error: Error) -> Self {
         Self {
             error,
-            culprit: None,
+            in_handler: Vec::new(),
             has_reached_handler: false,
         }
     }
@@ -93,7 +119,7 @@ impl Worker<'_> {
         batch: &mut [Held<R>],
         attempt: Attempt,
         spare_lease: Option<Lease>,
-        handler: impl FnOnce(HandlerTransaction, Delivery) -> F + Clone,
+        handler: impl FnOnce(HandlerTransaction, Vec<Delivery>) -> F + Clone,
     ) -> Ending
     where
         R: Receipt,
@@ -126,7 +152,7 @@ impl Worker<'_> {
         batch: &mut [Held<R>],
         attempt: Attempt,
         spare_lease: Option<Lease>,
-        handler: impl FnOnce(HandlerTransaction, Delivery) -> F + Clone,
+        handler: impl FnOnce(HandlerTransaction, Vec<Delivery>) -> F + Clone,
     ) -> Ending
     where
         R: Receipt,
@@ -171,7 +197,7 @@ impl Worker<'_> {
             .collect()
     }
 
-    /// Runs the inbox's transaction with a time limit, and calls the handler for each new message.
+    /// Runs the inbox's transaction with a time limit, and calls the handler for the new messages.
     /// The value of the commit is the number of those messages.
     async fn transact<R, F>(
         &self,
@@ -179,7 +205,7 @@ impl Worker<'_> {
         batch: &[Held<R>],
         deliveries: Vec<Delivery>,
         spans: &[Span],
-        handler: impl FnOnce(HandlerTransaction, Delivery) -> F + Clone,
+        handler: impl FnOnce(HandlerTransaction, Vec<Delivery>) -> F + Clone,
     ) -> Result<Committed<usize>, Failed>
     where
         R: Receipt,
@@ -187,11 +213,14 @@ impl Worker<'_> {
     {
         let messages = inbox_rows(batch)?;
         let mut handlers = Handlers {
+            kind: self.settings.handler_kind,
+            numbers: batch.iter().map(|held| held.number).collect(),
+            system: self.system,
             spans,
             started_at: Instant::now(),
             limit: self.settings.timeout,
             has_claimed: false,
-            running: None,
+            running: Vec::new(),
         };
         let handle =
             |connection, new_indexes| handlers.run(connection, deliveries, new_indexes, handler);
@@ -214,7 +243,7 @@ impl Worker<'_> {
         };
         Err(Failed {
             error,
-            culprit: handlers.running,
+            in_handler: handlers.running,
             has_reached_handler: handlers.has_claimed,
         })
     }
@@ -246,12 +275,9 @@ impl Worker<'_> {
             return Ending::Fatal(failed.error);
         }
 
-        // Without a culprit, the failure is attributed to the first message.
-        let index = failed.culprit.unwrap_or(0);
-        let evidence = Evidence {
-            culprit: failed.culprit,
-            is_repeated: batch[index].history.is_repeated(&failed.error),
-        };
+        let evidence = failed.evidence(batch);
+        // Without a culprit, the failure is logged in the span of the first message.
+        let index = evidence.culprit.unwrap_or(0);
         let is_worth_splitting = batch::is_worth_splitting(&failed.error, evidence);
         spans[index].in_scope(|| {
             self.update_outage_status(&failed.error, evidence.is_repeated);
@@ -292,36 +318,40 @@ impl Worker<'_> {
     }
 
     /// Lets the messages of a failed batch be tried in smaller ones, which uses up no attempts.
-    /// Also plans the retry of a message that its handler has postponed.
+    /// Also plans the retry of the messages that the handler has postponed.
     fn split_batch<R>(&self, batch: &mut [Held<R>], failed: Failed, attempt: Attempt) {
         let error = &failed.error;
         tracing::debug!(messages = batch.len(), %error, "a failed batch will be retried in parts");
-        for part in batch::split(batch.len(), failed.culprit) {
+        for part in batch::split(batch.len(), failed.culprit()) {
             let size = part.len();
             for held in &mut batch[part] {
                 held.max_batch = size;
             }
         }
 
-        // A handler that has postponed its message has requested a pause. Without this, the message
-        // would be tried again at once, in its smaller batch.
-        if let Some(culprit) = failed.culprit
-            && error.kind == ErrorKind::Postponed
-        {
-            self.plan_retry_or_dead_letter(&mut batch[culprit], failed, attempt);
+        // Without this, postponed messages would be tried again at once, in their smaller batches.
+        if error.kind == ErrorKind::Postponed {
+            match failed.culprit() {
+                Some(index) => self.plan_retry_or_dead_letter(&mut batch[index], failed, attempt),
+                None => self.delay_batch(batch, error),
+            }
         }
     }
 
     /// Lets the messages of a failed batch wait for the same time, so that they stay together.
     fn delay_batch<R>(&self, batch: &mut [Held<R>], error: &Error) {
-        tracing::debug!(messages = batch.len(), %error, "a failed batch will be retried whole");
+        tracing::debug!(messages = batch.len(), %error, "a failed batch waits for its retry");
         let now = Instant::now();
         let retries = batch[0].history.retries + 1;
-        let wait = self.settings.retry.backoff.pause_after(retries);
+        let backoff = || self.settings.retry.backoff.pause_after(retries);
+        let wait = error.retry_after().unwrap_or_else(backoff);
         for held in batch {
             self.record_failure(held, error, now);
             self.settings.inbox.metrics.record_retry(error.kind);
             held.delay(now, wait);
+            if error.kind == ErrorKind::Postponed {
+                held.delivery.attempt += 1;
+            }
         }
     }
 
@@ -460,27 +490,31 @@ impl Worker<'_> {
     }
 }
 
-/// Calls the handler for each new message of one transaction.
+/// Calls the handler for the new messages of one transaction.
 struct Handlers<'a> {
+    kind: HandlerKind,
+    /// The place of each message in the order of arrival.
+    numbers: Vec<u64>,
+    system: &'static str,
     spans: &'a [Span],
     started_at: Instant,
     /// The time that all handlers have together.
     limit: Duration,
     /// Whether the insert into the inbox has succeeded.
     has_claimed: bool,
-    /// The index of the message whose handler is running. It stays set if that handler fails.
-    running: Option<usize>,
+    /// The indexes of the messages of the call that is running. They stay if that call fails.
+    running: Vec<usize>,
 }
 
 impl Handlers<'_> {
-    /// Runs the handler for each new message, and returns their number. `new_indexes` is in
+    /// Runs the handler for the new messages, and returns their number. `new_indexes` is in
     /// ascending order.
     async fn run<F>(
         &mut self,
         connection: SharedConnection,
         deliveries: Vec<Delivery>,
-        new_indexes: Vec<usize>,
-        handler: impl FnOnce(HandlerTransaction, Delivery) -> F + Clone,
+        mut new_indexes: Vec<usize>,
+        handler: impl FnOnce(HandlerTransaction, Vec<Delivery>) -> F + Clone,
     ) -> Result<usize, Error>
     where
         F: Future<Output = Result<(), BoxError>>,
@@ -488,11 +522,21 @@ impl Handlers<'_> {
         self.has_claimed = true;
         span::record_duplicates(self.spans, &new_indexes);
 
-        for (index, delivery) in deliveries.into_iter().enumerate() {
-            if new_indexes.binary_search(&index).is_err() {
-                continue;
+        let call_size = match self.kind {
+            HandlerKind::PerMessage => 1,
+            HandlerKind::PerBatch => {
+                // The queue has grouped the messages by their ordering key.
+                new_indexes.sort_by_key(|index| self.numbers[*index]);
+                deliveries.len()
             }
-            self.running = Some(index);
+        };
+        let mut unhandled: Vec<_> = deliveries.into_iter().map(Some).collect();
+        for indexes in new_indexes.chunks(call_size) {
+            indexes.clone_into(&mut self.running);
+            let deliveries = indexes
+                .iter()
+                .filter_map(|index| unhandled[*index].take())
+                .collect();
             let handler = handler.clone();
             let limit = self.limit;
             let time_left = limit.saturating_sub(self.started_at.elapsed());
@@ -500,14 +544,14 @@ impl Handlers<'_> {
                 .clone()
                 .run_handler(move |transaction| {
                     // The call is inside the future, so that its panic is caught too.
-                    let handling = async move { handler(transaction, delivery).await };
+                    let handling = async move { handler(transaction, deliveries).await };
                     catch_panic_or_timeout(time_left, limit, handling)
                 })
-                .instrument(self.spans[index].clone())
+                .instrument(span::for_call(self.system, self.spans, indexes))
                 .await?;
         }
 
-        self.running = None;
+        self.running.clear();
         Ok(new_indexes.len())
     }
 }
