@@ -5,10 +5,12 @@ use std::{fmt, time::Duration};
 
 use serde::{Deserialize, Serialize};
 use sqlx::postgres::PgDatabaseError;
+use utoipa::ToSchema;
 
 pub(crate) type Result<T, E = Error> = std::result::Result<T, E>;
 
-#[derive(Debug, Clone, PartialEq, Eq, Deserialize, Serialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Deserialize, Serialize, ToSchema)]
+#[schema(as = RunError, description = "The error of a maintenance run, or of one of its steps.")]
 pub(crate) struct Error {
     pub(crate) kind: ErrorKind,
     pub(crate) message: String,
@@ -21,7 +23,7 @@ pub(crate) struct Error {
     pub(crate) has_blocked_consumers: bool,
 }
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize, Serialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize, Serialize, ToSchema)]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum ErrorKind {
     /// inboxd inserted a stored message again as a test, and the inbox accepted the duplicate.

@@ -6,7 +6,11 @@ use std::time::{Duration, Instant};
 use chrono::{DateTime, TimeDelta, TimeZone, Utc};
 use sqlx::Connection;
 
-use crate::support::{Database, PATIENCE, Proxy, Server, database};
+use crate::support::{
+    Database, PATIENCE, Proxy, Server, database,
+    inbox::blockers,
+    scenario::{Scenario, attempt, commit, insert},
+};
 
 #[tokio::test]
 async fn a_server_and_other_processes_follow_a_stepped_clock_and_timeouts_do_not() {
@@ -82,4 +86,31 @@ async fn a_proxy_forwards_until_it_cuts() {
     connection.ping().await.unwrap_err();
     proxy.restore();
     database.connect().await.ping().await.unwrap();
+}
+
+#[tokio::test]
+async fn a_statement_is_found_as_a_blocker_only_while_a_consumer_waits_for_it() {
+    let scenario = Scenario::inbox().await;
+    let consumer = Database::at(&format!("{}&application_name=consumer", scenario.admin.url));
+    let insert = insert(1);
+
+    for lock in [
+        "lock inbox in share mode",
+        "lock inbox in access exclusive mode",
+    ] {
+        let holder = scenario.open_transaction(lock).await;
+        assert!(blockers(&scenario.admin).await.unwrap().is_empty());
+
+        let find_and_release = async {
+            scenario
+                .wait_for("select from pg_locks where not granted")
+                .await;
+            let found = blockers(&scenario.admin).await.unwrap();
+            commit(holder).await;
+            found
+        };
+        let (inserted, found) = tokio::join!(attempt(&consumer, &insert), find_and_release);
+        inserted.unwrap();
+        assert!(found.len() == 1 && found[0].contains(lock), "{found:?}");
+    }
 }

@@ -87,6 +87,9 @@ async fn run_schemathesis(service: &Service, day: &str) {
         config +=
             &format!("parameters.'path.{name}' = {{ dictionary = '{name}', probability = 0.8 }}\n");
     }
+    // 503 is a regular answer of `/healthz`, for example after the policy was changed.
+    config += "[[operations]]\ninclude-path-regex = 'healthz$'\n\
+               checks.not_a_server_error.expected-statuses = ['2xx', '3xx', '4xx', '503']\n";
     // The other operations need the inbox to stay.
     config +=
         "[[operations]]\ninclude-operation-id = 'unmanage_inbox'\nparameters.'path.name' = 'other'";

@@ -2,6 +2,8 @@
 
 use chrono::{DateTime, Utc};
 use serde::Serialize;
+use tokio_util::sync::CancellationToken;
+use utoipa::ToSchema;
 
 use crate::service::{
     error::{Error, Result},
@@ -12,14 +14,16 @@ use crate::service::{
     run::{Context, Observation, apply_settings},
 };
 
-#[derive(Debug, Serialize)]
+#[derive(Debug, Serialize, ToSchema)]
 pub(crate) struct PlannedStep {
     /// When a run will apply the step, by the database's clock.
     pub(crate) at: DateTime<Utc>,
     #[serde(flatten)]
     pub(crate) step: Step,
+    #[schema(value_type = Option<String>)]
     pub(crate) day: Option<Day>,
     /// The other tables that the step locks because of foreign keys.
+    #[schema(value_type = Vec<String>)]
     pub(crate) locks: Vec<QualifiedName>,
     /// Whether a run would skip this removal now, because a row of the day matches `keep_while`.
     pub(crate) is_kept: bool,
@@ -53,7 +57,11 @@ pub(crate) async fn preview(context: &Context, days: u16) -> Result<Vec<PlannedS
 
     let kept = kept_partitions(&mut session, &observation).await?;
     // A long forecast is CPU-bound, and must not block the async threads that run maintenance.
-    tokio::task::spawn_blocking(move || forecast_all(&observation, days, &kept))
+    // Its thread has to stop when this future is dropped. Otherwise, HTTP clients that disconnect
+    // could keep any number of threads busy.
+    let abandoned = CancellationToken::new();
+    let _cancel_on_drop = abandoned.clone().drop_guard();
+    tokio::task::spawn_blocking(move || forecast_all(&observation, days, &kept, &abandoned))
         .await
         .map_err(Error::bug)
 }
@@ -96,11 +104,17 @@ async fn kept_partitions(
 
 /// Forecasts the steps of all inboxes, in the order in which runs would apply them. `kept` has the
 /// partitions that `keep_while` keeps at present.
-fn forecast_all(observation: &Observation, days: u16, kept: &[QualifiedName]) -> Vec<PlannedStep> {
+fn forecast_all(
+    observation: &Observation,
+    days: u16,
+    kept: &[QualifiedName],
+    abandoned: &CancellationToken,
+) -> Vec<PlannedStep> {
     let conditions = observation.conditions_without_pause();
     let mut planned = Vec::new();
     for inbox in &observation.inboxes {
-        for (at, step) in plan::forecast(inbox.clone(), conditions, days) {
+        let runs = plan::forecast(inbox.clone(), conditions, days);
+        for (at, step) in runs.take_while(|_| !abandoned.is_cancelled()).flatten() {
             let planned_step = PlannedStep::new(at, step, inbox, kept);
             // Of the steps that would remove a kept partition, only the first is shown.
             let is_first_of_removal = matches!(planned_step.step.action, Action::Detach(_));

@@ -41,13 +41,11 @@ pub(crate) struct InboxView {
     /// The inbox's health status: the severity of its worst problem, or `healthy` if it has none.
     pub(crate) status: Status,
     /// The column that determines a row's partition.
-    #[schema(value_type = String)]
     pub(crate) partition_by: PartitionBy,
     /// The columns that identify a message.
     pub(crate) key: Vec<String>,
     /// The rules that are stored with the inbox, such as its retention period. `null` if the table
     /// is not an inbox.
-    #[schema(value_type = Option<Object>)]
     pub(crate) policy: Option<Policy>,
     /// What the configuration of this process will change in the policy when the service next
     /// starts, or at the next `inboxd run`. `null` if the two agree.
@@ -72,10 +70,10 @@ pub(crate) struct InboxView {
     /// partitions. `null` if the filter is complete.
     pub(crate) filter_progress: Option<FilterProgress>,
     /// The days whose partitions a retention hold protects from removal, each with its reason.
-    #[schema(value_type = Object)]
+    #[schema(value_type = BTreeMap<String, String>)]
     pub(crate) holds: BTreeMap<Day, String>,
     /// For each statistic that is `null`, the name of its field and the reason why it is unknown.
-    #[schema(value_type = Object)]
+    #[schema(value_type = BTreeMap<String, String>)]
     pub(crate) unknown: BTreeMap<Measure, &'static str>,
     /// The number of new messages that were committed in the last minute.
     pub(crate) new_per_minute: Option<u64>,

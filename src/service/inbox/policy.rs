@@ -5,6 +5,7 @@ use std::time::Duration;
 use clap::ValueEnum;
 use serde::{Deserialize, Serialize};
 use strum::Display;
+use utoipa::ToSchema;
 
 use super::Identifier;
 use crate::service::{duration, format};
@@ -19,19 +20,23 @@ const MAX_DAYS_AHEAD: u16 = 366;
 /// One year, for the time that an expired partition stays.
 const MAX_REMOVAL_DELAY_DAYS: u32 = 366;
 
-#[derive(Debug, Clone, PartialEq, Eq, Deserialize, Serialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Deserialize, Serialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct Policy {
     /// The minimum time that a message is kept. `None` if unknown, in which case nothing expires.
     #[serde(with = "crate::service::duration")]
+    #[schema(value_type = Option<String>, example = "7days")]
     pub(crate) retention: Option<Duration>,
     /// The number of days after today that have a partition.
     pub(crate) ahead: u16,
     pub(crate) on_expiry: OnExpiry,
     /// How long an expired partition stays attached, and still deduplicates.
     #[serde(with = "crate::service::duration")]
+    #[schema(value_type = String, example = "1day")]
     pub(crate) removal_delay: Duration,
+    #[schema(value_type = Vec<String>)]
     pub(crate) consumer_roles: Vec<Identifier>,
+    #[schema(value_type = String)]
     pub(crate) partition_schema: Identifier,
     /// An SQL condition. An expired partition is not removed while one of its rows matches it.
     pub(crate) keep_while: Option<String>,
@@ -39,7 +44,7 @@ pub(crate) struct Policy {
 
 /// The column by which an inbox is partitioned.
 #[derive(
-    Debug, Clone, Copy, Default, PartialEq, Eq, Deserialize, Serialize, Display, ValueEnum,
+    Debug, Clone, Copy, Default, PartialEq, Eq, Deserialize, Serialize, Display, ValueEnum, ToSchema,
 )]
 #[serde(rename_all = "snake_case")]
 #[strum(serialize_all = "snake_case")]
@@ -54,7 +59,9 @@ pub(crate) enum PartitionBy {
     MessageId,
 }
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize, Serialize, Display, ValueEnum)]
+#[derive(
+    Debug, Clone, Copy, PartialEq, Eq, Deserialize, Serialize, Display, ValueEnum, ToSchema,
+)]
 #[serde(rename_all = "snake_case")]
 #[strum(serialize_all = "snake_case")]
 pub(crate) enum OnExpiry {

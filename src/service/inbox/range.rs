@@ -2,6 +2,7 @@
 
 use chrono::{DateTime, TimeDelta, Utc};
 use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
 use uuid::Uuid;
 
 use super::Day;
@@ -20,9 +21,13 @@ pub(crate) enum Bound {
 }
 
 /// The time from an inclusive lower bound to an exclusive upper bound.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Deserialize, Serialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Deserialize, Serialize, ToSchema)]
 pub(crate) struct Range {
+    /// In JSON, a time in the format of RFC 3339, or `-infinity`.
+    #[schema(value_type = String)]
     pub(crate) from: Bound,
+    /// In JSON, a time in the format of RFC 3339, or `infinity`.
+    #[schema(value_type = String)]
     pub(crate) to: Bound,
 }
 

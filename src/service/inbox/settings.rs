@@ -4,22 +4,25 @@
 use std::{collections::BTreeSet, time::Duration};
 
 use serde::Deserialize;
+use utoipa::ToSchema;
 
 use super::{Identifier, InvalidSetting, OnExpiry, PartitionBy, Policy, QualifiedName};
 use crate::service::{duration, parse};
 
-#[derive(Debug, Clone, Default, PartialEq, Eq, Deserialize, clap::Args)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Deserialize, clap::Args, ToSchema)]
 #[serde(default, deny_unknown_fields)]
 #[command(next_help_heading = "Policy (stored in the database; omitted settings are unchanged)")]
 pub(crate) struct Settings {
     /// The inbox. Without it, the settings apply to all inboxes.
     #[arg(skip)]
+    #[schema(ignore, value_type = Option<String>)]
     pub(crate) table: Option<QualifiedName>,
 
     /// The retention period: the minimum time for which a message is remembered. The default for a
     /// new inbox is 7d.
     #[arg(long, value_name = "DURATION", value_parser = duration::parse)]
     #[serde(with = "duration")]
+    #[schema(value_type = Option<String>, example = "30d")]
     pub(crate) retention: Option<Duration>,
 
     /// The number of daily partitions to create in advance. The default for a new inbox is 7.
@@ -31,6 +34,7 @@ pub(crate) struct Settings {
     /// set too short. The default for a new inbox is 24h.
     #[arg(long, value_name = "DURATION", value_parser = duration::parse)]
     #[serde(with = "duration")]
+    #[schema(value_type = Option<String>, example = "24h")]
     pub(crate) removal_delay: Option<Duration>,
 
     /// What to do with an expired partition. The default for a new inbox is drop.
@@ -44,16 +48,19 @@ pub(crate) struct Settings {
 
     /// The column by which the table is partitioned. Applies only to a new inbox.
     #[arg(long, value_name = "COLUMN")]
+    #[schema(ignore)]
     pub(crate) partition_by: Option<PartitionBy>,
 
     /// The schema for the partitions. By default, inboxd chooses one. Applies only to a new inbox.
     #[arg(long, value_name = "SCHEMA")]
+    #[schema(ignore)]
     pub(crate) partition_schema: Option<String>,
 
     /// Keep an expired partition as long as any of its rows matches this SQL condition, such as
     /// "done_at is null or done_at > now() - interval '7 days'". An empty value removes the stored
     /// condition.
     #[arg(long, value_name = "CONDITION")]
+    #[schema(max_length = 0)]
     pub(crate) keep_while: Option<String>,
 }
 

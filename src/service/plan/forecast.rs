@@ -14,21 +14,20 @@ const ON_TIME: TimeDelta = TimeDelta::hours(2);
 
 pub(crate) const MAX_FORECAST_DAYS: u16 = 366;
 
-/// Simulates a run now and one every hour for `days` days. Returns each step with its time.
+/// Simulates a run now and one every hour for `days` days. Each item is computed on demand, and
+/// has the steps of one run with their time.
 pub(crate) fn forecast(
     mut inbox: Inbox,
     mut conditions: Conditions,
     days: u16,
-) -> Vec<(DateTime<Utc>, Step)> {
-    let mut steps = Vec::new();
+) -> impl Iterator<Item = Vec<(DateTime<Utc>, Step)>> {
     let hours = TimeDelta::days(days.into()).num_hours();
-    for _ in 0..=hours {
-        for step in simulate_run(&mut inbox, conditions) {
-            steps.push((conditions.now, step));
-        }
+    (0..=hours).map(move |_| {
+        let at = conditions.now;
+        let steps = simulate_run(&mut inbox, conditions);
         conditions.now += TimeDelta::hours(1);
-    }
-    steps
+        steps.into_iter().map(|step| (at, step)).collect()
+    })
 }
 
 /// When each partition will be removed, if its retention begins within `days` days. Simulating the
@@ -179,7 +178,7 @@ mod tests {
     use crate::service::fixtures::*;
 
     fn predict(facts: &Facts, days: u16) -> String {
-        let steps = forecast(facts.inbox(), facts.conditions, days);
+        let steps = Vec::from_iter(forecast(facts.inbox(), facts.conditions, days).flatten());
         brief(
             steps
                 .iter()

@@ -6,6 +6,8 @@ use std::{fmt, time::Duration};
 
 use chrono::{DateTime, Utc};
 use serde::{Deserialize, Serialize};
+use strum::EnumDiscriminants;
+use utoipa::ToSchema;
 
 use crate::service::inbox::{Day, Inbox, OpenDays, Partition, QualifiedName, Range, Wraparound};
 
@@ -45,10 +47,12 @@ impl Conditions {
 }
 
 /// One change to an inbox, with the reason why it is due.
-#[derive(Debug, Clone, PartialEq, Eq, Deserialize, Serialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Deserialize, Serialize, ToSchema)]
 pub(crate) struct Step {
+    #[schema(value_type = String)]
     pub(crate) inbox: QualifiedName,
     #[serde(flatten)]
+    #[schema(value_type = ActionFields)]
     pub(crate) action: Action,
     pub(crate) phase: Phase,
     pub(crate) reason: String,
@@ -131,8 +135,13 @@ impl fmt::Display for Step {
 }
 
 /// What a step does. The names appear in the API and in the history.
-#[derive(Debug, Clone, PartialEq, Eq, Deserialize, Serialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Deserialize, Serialize, EnumDiscriminants)]
 #[serde(tag = "action", rename_all = "snake_case")]
+#[strum_discriminants(name(ActionName), derive(Serialize, ToSchema))]
+#[strum_discriminants(
+    serde(rename_all = "snake_case"),
+    schema(description = "What a step does.")
+)]
 pub(crate) enum Action {
     /// Replace the functions of an older revision. The guard keeps its state and its filter.
     Upgrade,
@@ -145,6 +154,7 @@ pub(crate) enum Action {
     Open(OpenDays),
     /// Close the days before `until` to inserts, and add hashes of their keys to the filter table.
     #[serde(rename = "filter")]
+    #[strum_discriminants(serde(rename = "filter"))]
     Close {
         until: Day,
     },
@@ -171,6 +181,7 @@ pub(crate) enum Action {
     RepairGuard,
     /// Make the guard search all partitions. With `reopen`, also reopen the days from that one on.
     #[serde(rename = "reset")]
+    #[strum_discriminants(serde(rename = "reset"))]
     ResetGuard {
         reopen: Option<Day>,
     },
@@ -182,6 +193,28 @@ pub(crate) enum Action {
     RestoreKey(Target),
     /// Count the keys that are stored twice.
     CountDoubled,
+}
+
+/// The schema of [`Action`], as one object with the fields of all variants. A union that is
+/// flattened into another object is more than client generators can read.
+#[derive(ToSchema)]
+#[schema(description = "What a step does. The action determines which fields are present.")]
+#[expect(dead_code, reason = "only its schema is used")]
+struct ActionFields {
+    action: ActionName,
+    /// The partition that the step changes.
+    partition: Option<String>,
+    range: Option<Range>,
+    /// For `adjust` and `remove_filter`, the table that the step changes.
+    table: Option<String>,
+    /// For `open`, the first day that accepts new rows.
+    first_open: Option<String>,
+    /// For `open`, the last day that accepts new rows.
+    last_day: Option<String>,
+    /// For `filter`, the first day that the duplicate filter does not cover.
+    until: Option<String>,
+    /// For `reset`, the first day that accepts new rows again.
+    reopen: Option<String>,
 }
 
 impl Action {
@@ -230,8 +263,9 @@ impl From<&Partition> for Target {
     }
 }
 
-/// The phases of a run, the most urgent first. See `run/order.rs` for the order among inboxes.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Deserialize, Serialize)]
+/// The phases of a run, the most urgent first.
+// See `run/order.rs` for the order among inboxes.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Deserialize, Serialize, ToSchema)]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum Phase {
     /// Replace the functions of an older revision, so that the other steps meet the current ones.

@@ -25,7 +25,7 @@ pub(crate) struct Message {
     pub(crate) partition: QualifiedName,
     /// The columns of the message's row. JSON, XML and binary columns, and long values, are
     /// left out.
-    #[schema(value_type = Object)]
+    #[schema(value_type = std::collections::BTreeMap<String, Value>)]
     pub(crate) row: Map<String, Value>,
 }
 

@@ -6,38 +6,10 @@ use serde_json::Value;
 
 use crate::support::{Database, Server, eventually, inboxd};
 
-/// The names of the fields that a schema describes. A list is described by its items.
-fn fields(document: &Value, schema: &Value) -> String {
-    let schema = match schema["$ref"].as_str() {
-        Some(reference) => document.pointer(&reference[1..]).unwrap(),
-        None => schema,
-    };
-    let items = &schema["properties"]["items"]["items"];
-    let names = schema["properties"]
-        .as_object()
-        .into_iter()
-        .flat_map(|fields| fields.keys());
-    let names = names.map(|name| {
-        if name == "items" {
-            format!("items: [{}]", fields(document, items))
-        } else {
-            name.clone()
-        }
-    });
-    names.collect::<Vec<_>>().join(", ")
-}
-
 fn endpoints(document: &Value) -> String {
     let mut rows = String::new();
     for (path, operations) in document["paths"].as_object().unwrap() {
         for (method, operation) in operations.as_object().unwrap() {
-            let body = |content: &Value| match fields(
-                document,
-                &content["content"]["application/json"]["schema"],
-            ) {
-                fields if fields.is_empty() => String::new(),
-                fields => format!("`{fields}`"),
-            };
             let queries = operation["parameters"]
                 .as_array()
                 .into_iter()
@@ -52,12 +24,8 @@ fn endpoints(document: &Value) -> String {
                 format!("?{}", query.join("&"))
             };
             let summary = operation["summary"].as_str().unwrap().trim_end_matches('.');
-            let (takes, returns) = (
-                body(&operation["requestBody"]),
-                body(&operation["responses"]["200"]),
-            );
             rows += &format!(
-                "| `{} {path}{query}` | {summary} | {takes} | {returns} |\n",
+                "| `{} {path}{query}` | {summary} |\n",
                 method.to_uppercase()
             );
         }
@@ -170,7 +138,7 @@ async fn the_reference_is_what_the_program_says() {
         ("<!-- configuration -->", "", configuration),
         (
             "<!-- endpoints -->",
-            "Request | Description | Request body | Response body",
+            "Request | Description",
             endpoints(&document),
         ),
         (

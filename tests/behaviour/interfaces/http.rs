@@ -144,7 +144,7 @@ async fn a_run_can_be_started_and_followed_and_a_pause_keeps_it_from_working() {
 }
 
 #[tokio::test]
-async fn errors_are_problems_with_a_stable_type_and_the_description_is_complete() {
+async fn errors_are_problems_with_a_stable_type() {
     let (_database, service) = serve_new_inbox("").await;
     let cases = [
         ("GET", "/v1/nothing", 404, "not-found"),
@@ -167,17 +167,62 @@ async fn errors_are_problems_with_a_stable_type_and_the_description_is_complete(
             (&json!(format!("urn:inboxd:{kind}")), &json!(status))
         );
     }
-    let document = get(&service, "/openapi.json").await;
-    assert_eq!(
-        document["openapi"].as_str().unwrap().split('.').next(),
-        Some("3")
-    );
-    assert_eq!(
-        document["paths"].as_object().unwrap().len(),
-        17,
-        "{:?}",
-        document["paths"]
-    );
+}
+
+#[tokio::test]
+async fn a_warning_fails_the_health_check_only_if_the_monitor_asks_for_that() {
+    let (database, service) = serve_new_inbox("").await;
+    let expect = async |status: &str, codes: [u16; 3]| {
+        service.wait_for_status(status).await;
+        let queries = ["", "?fail_on=failing", "?fail_on=warning"];
+        for (query, code) in queries.into_iter().zip(codes) {
+            let response = call(&service, "GET", &format!("/healthz{query}"), code).await;
+            assert_eq!(json(response).await["status"], status);
+        }
+    };
+    expect("healthy", [200, 200, 200]).await;
+    for value in ["healthy", "Warning", ""] {
+        call(&service, "GET", &format!("/healthz?fail_on={value}"), 400).await;
+    }
+
+    let shorten = ["policy", "--retention", "2d"];
+    inboxd(&database, &shorten).run().await.success();
+    expect("warning", [200, 200, 503]).await;
+
+    database.execute("drop table inbox").await;
+    expect("failing", [503, 503, 503]).await;
+}
+
+#[tokio::test]
+async fn the_history_has_the_reason_from_the_query_string_even_if_the_body_has_another() {
+    let (database, service) = serve_new_inbox("").await;
+    let until: DateTime<Utc> = database.value("select now() + interval '1 hour'").await;
+    let hold = format!("/v1/inboxes/inbox/partitions/{}/hold", until.date_naive());
+    let pause = json!({ "until": until }).to_string();
+    let requests = [
+        ("PUT", hold.as_str(), ""),
+        ("PUT", &hold, r#"{"reason": "another"}"#),
+        ("DELETE", &hold, ""),
+        (
+            "PATCH",
+            "/v1/inboxes/inbox/policy",
+            r#"{"retention": "2d"}"#,
+        ),
+        ("POST", "/v1/inboxes/inbox/policy/acknowledge", ""),
+        ("PUT", "/v1/pause", &pause),
+        ("DELETE", "/v1/pause", ""),
+        ("POST", "/v1/runs", ""),
+    ];
+    for (number, (method, path, body)) in requests.into_iter().enumerate() {
+        let request = service
+            .request(method, &format!("{path}?reason=case+{number}"))
+            .header("content-type", "application/json")
+            .body(body.to_owned());
+        request.send().await.unwrap().error_for_status().unwrap();
+
+        let events = format!("select count(*) from inboxd.events where reason = 'case {number}'");
+        assert_eq!(database.value::<i64>(&events).await, 1, "{method} {path}");
+    }
 }
 
 #[tokio::test]

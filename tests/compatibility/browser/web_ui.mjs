@@ -17,6 +17,9 @@ try {
 
   const page = await open({});
   await press(page, '#run', 'had nothing to do');
+  const failedRun = { id: 7, state: 'failed', steps: [], error: { message: 'the disk is full' } };
+  await page.route('**/v1/runs/*', (route) => route.fulfill({ json: failedRun }), { times: 1 });
+  await press(page, '#run', 'Maintenance run 7 failed: the disk is full');
   await press(page, '#pause', 'is paused', 'upgrade');
   await page.waitForSelector('.notice:has-text("upgrade")');
   await press(page, '#resume', 'has resumed');

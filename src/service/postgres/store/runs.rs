@@ -26,14 +26,12 @@ pub(crate) struct RunRecord {
     /// When the run ended. It is null while the run is in progress, or if its process was killed.
     pub(crate) finished_at: Option<DateTime<Utc>>,
     /// The steps, each with its outcome.
-    #[schema(value_type = Vec<Object>)]
     pub(crate) steps: Vec<StepRecord>,
     /// The error that ended the run early, or that prevented it from writing some of its records.
-    #[schema(value_type = Option<Object>)]
     pub(crate) error: Option<Error>,
 }
 
-#[derive(Debug, Clone, Deserialize, Serialize)]
+#[derive(Debug, Clone, Deserialize, Serialize, ToSchema)]
 pub(crate) struct StepRecord {
     #[serde(flatten)]
     pub(crate) step: Step,
@@ -44,14 +42,14 @@ pub(crate) struct StepRecord {
 }
 
 /// When the service tries a failed step again.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize, Serialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize, Serialize, ToSchema)]
 pub(crate) struct Retry {
     /// The number of attempts that have failed in a row.
     pub(crate) failures: u32,
     pub(crate) at: DateTime<Utc>,
 }
 
-#[derive(Debug, Clone, Deserialize, Serialize)]
+#[derive(Debug, Clone, Deserialize, Serialize, ToSchema)]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum StepOutcome {
     Done,

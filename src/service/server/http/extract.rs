@@ -3,10 +3,11 @@
 use std::error::Error;
 
 use axum::{
-    Json,
+    Json, RequestExt,
+    body::Bytes,
     extract::{
         FromRequest, FromRequestParts, Request,
-        rejection::{PathRejection, QueryRejection},
+        rejection::{JsonRejection, PathRejection, QueryRejection},
     },
 };
 use serde::{Deserialize, de::DeserializeOwned};
@@ -34,19 +35,23 @@ impl<T: RequestBody, S: Send + Sync> FromRequest<S> for Body<T> {
     type Rejection = ApiError;
 
     async fn from_request(request: Request, state: &S) -> Result<Self, ApiError> {
-        let rejection = match Json::from_request(request, state).await {
-            Ok(Json(body)) => return Ok(Self(body)),
-            Err(rejection) => rejection,
-        };
-        let cause = match rejection.source().and_then(Error::source) {
-            Some(cause) => format!("The request body is invalid: {cause}"),
-            None => rejection.body_text(),
-        };
-        let detail = format!("{cause}. Send JSON such as {}", T::EXAMPLE);
-        Err(ApiError::new(rejection.status(), "invalid-request", detail))
+        let Json(body) = Json::from_request(request, state)
+            .await
+            .map_err(invalid_body::<T>)?;
+        Ok(Self(body))
     }
 }
 
+fn invalid_body<T: RequestBody>(rejection: JsonRejection) -> ApiError {
+    let cause = match rejection.source().and_then(Error::source) {
+        Some(cause) => format!("The request body is invalid: {cause}"),
+        None => rejection.body_text(),
+    };
+    let detail = format!("{cause}. Send JSON such as {}", T::EXAMPLE);
+    ApiError::new(rejection.status(), "invalid-request", detail)
+}
+
+/// The parameter `?reason=`, which every request that changes something accepts.
 #[derive(Deserialize, IntoParams)]
 #[into_params(parameter_in = Query)]
 pub(super) struct ReasonQuery {
@@ -54,6 +59,42 @@ pub(super) struct ReasonQuery {
     #[serde(default)]
     #[param(required = false)]
     pub(super) reason: String,
+}
+
+impl ReasonQuery {
+    /// Falls back on a reason in the request's body, where version 0.9 expected some of them.
+    pub(super) fn or(self, reason_in_body: String) -> String {
+        if self.reason.is_empty() {
+            reason_in_body
+        } else {
+            self.reason
+        }
+    }
+}
+
+impl RequestBody for ReasonQuery {
+    const EXAMPLE: &str = r#"{"reason": "audit"}"#;
+}
+
+/// The reason from the query string, or else from an optional body `{"reason": "…"}`.
+pub(super) struct Reason(pub(super) String);
+
+impl<S: Send + Sync> FromRequest<S> for Reason {
+    type Rejection = ApiError;
+
+    async fn from_request(mut request: Request, state: &S) -> Result<Self, ApiError> {
+        let Query(query): Query<ReasonQuery> = request.extract_parts().await?;
+        let bytes = Bytes::from_request(request, state)
+            .await
+            .map_err(|rejection| invalid_body::<ReasonQuery>(rejection.into()))?;
+        if bytes.is_empty() {
+            return Ok(Self(query.reason));
+        }
+
+        let Json(ReasonQuery { reason }) =
+            Json::from_bytes(&bytes).map_err(invalid_body::<ReasonQuery>)?;
+        Ok(Self(query.or(reason)))
+    }
 }
 
 impl From<PathRejection> for ApiError {

@@ -6,9 +6,13 @@ use axum::{
     http::{StatusCode, header},
     response::IntoResponse,
 };
-use serde_json::json;
+use serde::{Deserialize, Serialize};
+use utoipa::{IntoParams, ToSchema};
 
-use super::error::{ApiError, ApiResult};
+use super::{
+    error::{ApiError, ApiResult},
+    extract::Query,
+};
 use crate::service::{
     health::Status,
     server::{
@@ -19,8 +23,10 @@ use crate::service::{
 
 const PROMETHEUS_TEXT: &str = "text/plain; version=0.0.4; charset=utf-8";
 
-/// Responds with 503 if a task is stuck. It passes during a database outage, because a restart
-/// would not help. `/readyz` uses this handler too.
+/// Responds with 200, unless the inboxd process is stuck.
+///
+/// A database outage does not affect the response, because a restart would not help.
+#[utoipa::path(get, path = "/livez", responses((status = 200, body = String)))]
 pub(super) async fn liveness(
     Extension(databases): Extension<Databases>,
 ) -> ApiResult<&'static str> {
@@ -33,30 +39,74 @@ pub(super) async fn liveness(
     Ok("ok")
 }
 
-/// Responds with 503 if a database is failing, and with 200 if each is healthy or has a warning.
+/// Responds like `/livez`, so that the web UI stays reachable during a database outage.
+#[utoipa::path(get, path = "/readyz", responses((status = 200, body = String)))]
+pub(super) async fn readiness(databases: Extension<Databases>) -> ApiResult<&'static str> {
+    liveness(databases).await
+}
+
+/// The mildest health status for which the response is 503. The default is `failing`.
+#[derive(Default, Deserialize, ToSchema)]
+#[serde(rename_all = "snake_case")]
+enum FailOn {
+    Warning,
+    #[default]
+    Failing,
+}
+
+#[derive(Deserialize, IntoParams)]
+#[into_params(parameter_in = Query)]
+pub(super) struct HealthQuery {
+    #[serde(default)]
+    #[param(inline, required = false)]
+    fail_on: FailOn,
+}
+
+/// A summary of the latest health check.
+#[derive(Serialize, ToSchema)]
+pub(super) struct Health {
+    status: Status,
+    /// The title of each problem.
+    problems: Vec<String>,
+}
+
+/// Responds with 503 if the health status is `failing`, or with `fail_on=warning` also `warning`.
+#[utoipa::path(
+    get, path = "/healthz", params(HealthQuery),
+    responses(
+        (status = 200, body = Health),
+        (status = 503, content(
+            (Health = "application/json"), (ApiError = "application/problem+json")
+        ))
+    )
+)]
 pub(super) async fn health(
     Extension(databases): Extension<Databases>,
-) -> ApiResult<impl IntoResponse> {
+    Query(query): Query<HealthQuery>,
+) -> ApiResult<(StatusCode, Json<Health>)> {
     let mut status = Status::Healthy;
-    let mut titles = Vec::new();
+    let mut problems = Vec::new();
     for (name, snapshot) in snapshots(&databases).await? {
         status = status.max(snapshot.status);
         for problem in &snapshot.problems {
             match &name {
-                Some(name) => titles.push(format!("{name}: {}", problem.title)),
-                None => titles.push(problem.title.clone()),
+                Some(name) => problems.push(format!("{name}: {}", problem.title)),
+                None => problems.push(problem.title.clone()),
             }
         }
     }
 
-    let code = match status {
-        Status::Failing => StatusCode::SERVICE_UNAVAILABLE,
-        Status::Healthy | Status::Warning => StatusCode::OK,
+    let code = match (status, query.fail_on) {
+        (Status::Healthy, _) | (Status::Warning, FailOn::Failing) => StatusCode::OK,
+        (Status::Failing, _) | (Status::Warning, FailOn::Warning) => {
+            StatusCode::SERVICE_UNAVAILABLE
+        }
     };
-    Ok((code, Json(json!({ "status": status, "problems": titles }))))
+    Ok((code, Json(Health { status, problems })))
 }
 
-/// The metrics of all databases, in the text format of Prometheus.
+/// Returns the metrics in the text format of Prometheus.
+#[utoipa::path(get, path = "/metrics", responses((status = 200, body = String)))]
 pub(super) async fn metrics(
     Extension(databases): Extension<Databases>,
 ) -> ApiResult<impl IntoResponse> {

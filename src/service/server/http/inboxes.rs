@@ -3,13 +3,13 @@
 use std::{collections::BTreeMap, sync::Arc};
 
 use axum::{Extension, Json, http::StatusCode};
-use serde::{Deserialize, Serialize};
+use serde::Serialize;
 use utoipa::ToSchema;
 
 use super::{
     access::Authorized,
     error::{ApiError, ApiResult},
-    extract::{Body, Path, Query, ReasonQuery, RequestBody},
+    extract::{Body, Path, Query, Reason, ReasonQuery, RequestBody},
 };
 use crate::service::{
     commands::{acknowledge, hold, policy, unmanage},
@@ -24,14 +24,10 @@ pub(super) struct Items<T> {
     pub(super) items: Vec<T>,
 }
 
-/// The operator's reason for a change. It is recorded in the history.
-#[derive(Deserialize, Serialize, ToSchema)]
-pub(super) struct Reason {
+/// A retention hold that has just been placed.
+#[derive(Serialize, ToSchema)]
+pub(super) struct Hold {
     reason: String,
-}
-
-impl RequestBody for Reason {
-    const EXAMPLE: &str = r#"{"reason": "audit"}"#;
 }
 
 impl RequestBody for Settings {
@@ -113,19 +109,19 @@ pub(super) async fn partitions(
 /// Places a retention hold on a day's partition, so that it is not removed when it expires.
 #[utoipa::path(
     put, path = "/v1/inboxes/{name}/partitions/{day}/hold",
-    params(("name" = String, Path), ("day" = String, Path)),
-    request_body = Reason, responses((status = 200, body = Reason))
+    params(("name" = String, Path), ("day" = String, Path), ReasonQuery),
+    responses((status = 200, body = Hold))
 )]
 pub(super) async fn hold_day(
     database: Authorized,
     Path((name, day)): Path<(QualifiedName, Day)>,
-    Body(body): Body<Reason>,
-) -> ApiResult<Json<Reason>> {
-    let context = database.command_context(Some(name), &body.reason);
+    Reason(reason): Reason,
+) -> ApiResult<Json<Hold>> {
+    let context = database.command_context(Some(name), &reason);
     database
         .execute_and_refresh(hold::hold(&context, day))
         .await?;
-    Ok(Json(body))
+    Ok(Json(Hold { reason }))
 }
 
 /// Releases the retention hold on a day's partition, so that it can be removed after it expires.
@@ -148,15 +144,15 @@ pub(super) async fn release_day(
 /// Acknowledges that a day's messages are lost, so that the loss is no longer reported.
 #[utoipa::path(
     post, path = "/v1/inboxes/{name}/partitions/{day}/acknowledge",
-    params(("name" = String, Path), ("day" = String, Path)),
-    request_body = Reason, responses((status = 204))
+    params(("name" = String, Path), ("day" = String, Path), ReasonQuery),
+    responses((status = 204))
 )]
 pub(super) async fn acknowledge_day(
     database: Authorized,
     Path((name, day)): Path<(QualifiedName, Day)>,
-    Body(body): Body<Reason>,
+    Reason(reason): Reason,
 ) -> ApiResult<StatusCode> {
-    let context = database.command_context(Some(name), body.reason);
+    let context = database.command_context(Some(name), reason);
     database
         .execute_and_refresh(acknowledge::lost_partitions(&context, &[day]))
         .await?;
@@ -165,15 +161,16 @@ pub(super) async fn acknowledge_day(
 
 /// Clears the warning that messages were processed twice, or that they could not be counted.
 #[utoipa::path(
-    post, path = "/v1/inboxes/{name}/doubled/acknowledge", params(("name" = String, Path)),
-    request_body = Reason, responses((status = 204))
+    post, path = "/v1/inboxes/{name}/doubled/acknowledge",
+    params(("name" = String, Path), ReasonQuery),
+    responses((status = 204))
 )]
 pub(super) async fn acknowledge_doubled(
     database: Authorized,
     Path(name): Path<QualifiedName>,
-    Body(body): Body<Reason>,
+    Reason(reason): Reason,
 ) -> ApiResult<StatusCode> {
-    let context = database.command_context(Some(name), body.reason);
+    let context = database.command_context(Some(name), reason);
     database
         .execute_and_refresh(acknowledge::doubled_messages(&context))
         .await?;
@@ -182,15 +179,16 @@ pub(super) async fn acknowledge_doubled(
 
 /// Clears the warning that a change of the inbox's policy allows more data to be removed.
 #[utoipa::path(
-    post, path = "/v1/inboxes/{name}/policy/acknowledge", params(("name" = String, Path)),
-    request_body = Reason, responses((status = 204))
+    post, path = "/v1/inboxes/{name}/policy/acknowledge",
+    params(("name" = String, Path), ReasonQuery),
+    responses((status = 204))
 )]
 pub(super) async fn acknowledge_policy(
     database: Authorized,
     Path(name): Path<QualifiedName>,
-    Body(body): Body<Reason>,
+    Reason(reason): Reason,
 ) -> ApiResult<StatusCode> {
-    let context = database.command_context(Some(name), body.reason);
+    let context = database.command_context(Some(name), reason);
     database
         .execute_and_refresh(acknowledge::policy_change(&context))
         .await?;
@@ -200,15 +198,15 @@ pub(super) async fn acknowledge_policy(
 /// Clears the warning about a publication, by confirming that all of its readers ignore the inbox.
 #[utoipa::path(
     post, path = "/v1/inboxes/{name}/publications/{publication}/acknowledge",
-    params(("name" = String, Path), ("publication" = String, Path)),
-    request_body = Reason, responses((status = 204))
+    params(("name" = String, Path), ("publication" = String, Path), ReasonQuery),
+    responses((status = 204))
 )]
 pub(super) async fn acknowledge_publication(
     database: Authorized,
     Path((name, publication)): Path<(QualifiedName, Identifier)>,
-    Body(body): Body<Reason>,
+    Reason(reason): Reason,
 ) -> ApiResult<StatusCode> {
-    let context = database.command_context(Some(name), body.reason);
+    let context = database.command_context(Some(name), reason);
     database
         .execute_and_refresh(acknowledge::publication(&context, &publication))
         .await?;
@@ -216,21 +214,22 @@ pub(super) async fn acknowledge_publication(
 }
 
 /// A policy after a change.
-#[derive(Serialize)]
+#[derive(Serialize, ToSchema)]
 pub(super) struct ChangedPolicy {
     #[serde(flatten)]
     policy: Policy,
+    /// How the service's configuration will override this policy at its next start, if it will.
     pending_change: Option<String>,
+    /// What to know about the change, for example that the new policy keeps less data.
     warnings: Vec<String>,
 }
 
 /// Changes the settings given in the body, such as `{"retention": "30d"}`. Returns the new policy.
 ///
-/// The response also has the list `warnings`. If the service's configuration will override the new
-/// policy at the next start, the field `pending_change` describes how.
+/// `keep_while` contains SQL, so this request can only remove it, by setting it to `""`.
 #[utoipa::path(
     patch, path = "/v1/inboxes/{name}/policy", params(("name" = String, Path), ReasonQuery),
-    request_body = Object, responses((status = 200, body = Object))
+    request_body = Settings, responses((status = 200, body = ChangedPolicy))
 )]
 pub(super) async fn change_policy(
     database: Authorized,

@@ -3,12 +3,15 @@
 use utoipa::{
     OpenApi as _,
     openapi::{
-        Content, ObjectBuilder, OpenApi, Ref, ResponseBuilder, Type,
+        Content, ObjectBuilder, OpenApi, Ref, RefOr, ResponseBuilder, Schema, Type,
         path::{Operation, Parameter},
+        security::{Http, HttpAuthScheme, SecurityRequirement, SecurityScheme},
     },
 };
 
 use super::error::ApiError;
+
+const TOKEN_SCHEME: &str = "token";
 
 #[derive(utoipa::OpenApi)]
 #[openapi(
@@ -25,9 +28,49 @@ pub(super) fn empty_document() -> OpenApi {
     Document::openapi()
 }
 
+/// Joins the endpoints that take a token and those that do not, and adds what they share.
+pub(super) fn complete(mut document: OpenApi, without_token: OpenApi) -> OpenApi {
+    declare_token(&mut document);
+    document.merge(without_token);
+    complete_operations(&mut document);
+    allow_more_fields_in_policy(&mut document);
+    document
+}
+
+/// Lets each operation take a bearer token. It is optional, because none may be configured.
+fn declare_token(document: &mut OpenApi) {
+    let bearer = SecurityScheme::Http(Http::new(HttpAuthScheme::Bearer));
+    let components = document.components.get_or_insert_default();
+    components.add_security_scheme(TOKEN_SCHEME, bearer);
+
+    let token = SecurityRequirement::new(TOKEN_SCHEME, Vec::<String>::new());
+    for operation in operations_mut(document) {
+        operation.security = Some(vec![token.clone(), SecurityRequirement::default()]);
+    }
+}
+
+/// inboxd refuses unknown fields in a stored policy, and so does the derived schema. Clients must
+/// accept them, because `ChangedPolicy` and later versions add fields.
+fn allow_more_fields_in_policy(document: &mut OpenApi) {
+    let schemas = &mut document.components.get_or_insert_default().schemas;
+    if let Some(RefOr::T(Schema::Object(policy))) = schemas.get_mut("Policy") {
+        policy.additional_properties = None;
+    }
+}
+
+/// Renames the operations, so that their ids differ from those for a single database.
+pub(super) fn for_all_databases(mut document: OpenApi) -> OpenApi {
+    for operation in operations_mut(&mut document) {
+        if let Some(id) = &mut operation.operation_id {
+            id.push_str("_of_all");
+        }
+    }
+    document
+}
+
 /// Gives each operation what its handler does not declare: the response with an [`ApiError`], and a
 /// list of parameters, even if that is empty.
-pub(super) fn complete_operations(document: &mut OpenApi) {
+fn complete_operations(document: &mut OpenApi) {
     let schema = Ref::from_schema_name("ApiError");
     let error = ResponseBuilder::new()
         .description("An error. Its `type` field is a stable identifier for the kind of error.")

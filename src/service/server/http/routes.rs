@@ -3,8 +3,12 @@
 use std::{sync::Arc, time::Duration};
 
 use axum::{
-    Extension, Json, Router, extract::DefaultBodyLimit, http::StatusCode, middleware,
-    response::Redirect, routing::get,
+    Extension, Json, Router,
+    extract::DefaultBodyLimit,
+    http::StatusCode,
+    middleware,
+    response::{IntoResponse, Redirect, Response},
+    routing::get,
 };
 use tokio_util::sync::CancellationToken;
 use tower_http::{
@@ -23,8 +27,8 @@ const MAX_BODY_BYTES: usize = 16 * 1024;
 /// databases have them under `/databases/NAME/`, and the root has an overview.
 pub(crate) fn router(databases: Databases, tokens: Vec<Token>, stop: CancellationToken) -> Router {
     let tokens = Arc::new(tokens);
-    let (api, mut document) = api_routes().split_for_parts();
-    openapi::complete_operations(&mut document);
+    let (api, document) = api_routes().split_for_parts();
+    let document = openapi::complete(document, probe_routes().into_openapi());
     let database_routes = with_access_control(
         api.merge(web_ui_routes()),
         &document,
@@ -46,6 +50,7 @@ pub(crate) fn router(databases: Databases, tokens: Vec<Token>, stop: Cancellatio
             StatusCode::GATEWAY_TIMEOUT,
             REQUEST_TIMEOUT,
         ))
+        .layer(middleware::map_response(explain_timeout))
         .layer(middleware::from_fn_with_state(
             stop,
             shutdown::interrupt_slow_request,
@@ -75,6 +80,15 @@ fn api_routes() -> OpenApiRouter {
         .routes(routes!(runs::pause, runs::resume))
 }
 
+/// The endpoints for monitoring, of one database or of all.
+fn probe_routes() -> OpenApiRouter {
+    OpenApiRouter::new()
+        .routes(routes!(healthz::liveness))
+        .routes(routes!(healthz::readiness))
+        .routes(routes!(healthz::health))
+        .routes(routes!(healthz::metrics))
+}
+
 /// The web pages of one database.
 fn web_ui_routes() -> Router {
     Router::new()
@@ -91,10 +105,11 @@ fn overview_routes(
     database_document: OpenApi,
     tokens: &Arc<Vec<Token>>,
 ) -> Router {
-    let (api, mut document) = OpenApiRouter::with_openapi(openapi::empty_document())
+    let (api, document) = OpenApiRouter::with_openapi(openapi::empty_document())
         .routes(routes!(inboxes::status_of_all))
         .split_for_parts();
-    openapi::complete_operations(&mut document);
+    let probes = openapi::for_all_databases(probe_routes().into_openapi());
+    let mut document = openapi::complete(document, probes);
 
     let names = databases.iter().filter_map(|database| database.name());
     document.merge(openapi::nest_databases(database_document, names));
@@ -138,10 +153,7 @@ fn with_access_control(
     // A layer applies only to the routes that were added before it.
     protected
         .layer(access_control)
-        .route("/livez", get(healthz::liveness))
-        .route("/readyz", get(healthz::liveness))
-        .route("/healthz", get(healthz::health))
-        .route("/metrics", get(healthz::metrics))
+        .merge(probe_routes())
         .route("/page.css", get(views::style))
         .route("/page.js", get(views::script))
         .route("/openapi.json", get(async || document))
@@ -155,4 +167,16 @@ async fn method_not_allowed() -> ApiError {
         "method-not-allowed",
         "This endpoint does not support the HTTP method of the request. See /openapi.json",
     )
+}
+
+/// Gives the empty response of the [`TimeoutLayer`] the body that clients expect of an error.
+async fn explain_timeout(response: Response) -> Response {
+    if response.status() != StatusCode::GATEWAY_TIMEOUT {
+        return response;
+    }
+    let detail = format!(
+        "The request did not finish within {} s. If it was a change, it may have taken effect",
+        REQUEST_TIMEOUT.as_secs()
+    );
+    ApiError::new(response.status(), "timeout", detail).into_response()
 }

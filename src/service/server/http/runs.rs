@@ -5,6 +5,7 @@ use axum::{
     http::{StatusCode, header},
     response::{IntoResponse, Response},
 };
+use chrono::{DateTime, Utc};
 use serde::{Deserialize, Serialize};
 use utoipa::{IntoParams, ToSchema};
 
@@ -24,7 +25,7 @@ use crate::service::{
     inbox::QualifiedName,
     parse,
     plan::MAX_FORECAST_DAYS,
-    postgres::{Event, Pause, RunRecord},
+    postgres::{Event, RunRecord},
 };
 
 const EVENTS_PER_PAGE: u8 = 100;
@@ -32,7 +33,6 @@ const EVENTS_PER_PAGE: u8 = 100;
 /// The steps that upcoming maintenance runs will take.
 #[derive(Serialize, ToSchema)]
 pub(super) struct Plan {
-    #[schema(value_type = Vec<Object>)]
     steps: Vec<PlannedStep>,
 }
 
@@ -70,12 +70,19 @@ pub(super) async fn runs(database: Authorized) -> ApiResult<Json<Items<RunRecord
 }
 
 /// Starts a maintenance run, unless one is in progress. The `Location` header points to the run.
-#[utoipa::path(post, path = "/v1/runs", responses((status = 202, headers(("location" = String)))))]
-pub(super) async fn start_run(database: Authorized) -> ApiResult<RunStarted> {
+#[utoipa::path(
+    post, path = "/v1/runs", params(ReasonQuery),
+    responses((status = 202, headers(("location" = String))))
+)]
+pub(super) async fn start_run(
+    database: Authorized,
+    Query(query): Query<ReasonQuery>,
+) -> ApiResult<RunStarted> {
+    let context = database.command_context(None, query.reason);
     let id = database.runs.start_for_operator().await?;
     let description = format!("start maintenance run {id}");
     database
-        .execute(history::record(&database.context, description))
+        .execute(history::record(&context, description))
         .await?;
     Ok(RunStarted::new(&database, id))
 }
@@ -139,19 +146,32 @@ pub(super) async fn read_run(
     Ok(Json(run))
 }
 
-impl RequestBody for Pause {
-    const EXAMPLE: &str = r#"{"until": "2027-01-31T18:00:00Z", "reason": "database upgrade"}"#;
+/// A request to pause maintenance.
+#[derive(Deserialize, ToSchema)]
+pub(super) struct PauseRequest {
+    /// The time at which maintenance resumes automatically.
+    until: DateTime<Utc>,
+    /// Use the query parameter `reason` instead.
+    #[serde(default)]
+    #[schema(deprecated)]
+    reason: String,
+}
+
+impl RequestBody for PauseRequest {
+    const EXAMPLE: &str = r#"{"until": "2027-01-31T18:00:00Z"}"#;
 }
 
 /// Pauses the maintenance of all inboxes, without waiting for an active run to end.
 #[utoipa::path(
-    put, path = "/v1/pause", request_body = Pause, responses((status = 200, body = Paused))
+    put, path = "/v1/pause", params(ReasonQuery),
+    request_body = PauseRequest, responses((status = 200, body = Paused))
 )]
 pub(super) async fn pause(
     database: Authorized,
-    Body(body): Body<Pause>,
+    Query(query): Query<ReasonQuery>,
+    Body(body): Body<PauseRequest>,
 ) -> ApiResult<Json<Paused>> {
-    let context = database.command_context(None, &body.reason);
+    let context = database.command_context(None, query.or(body.reason));
     let paused = database
         .execute_and_refresh(pause::pause(&context, |_now| body.until))
         .await?;

@@ -89,7 +89,7 @@ function controls() {
   return [...document.querySelectorAll('#state :is(a, button, input)')];
 }
 
-// Asks for a reason in a dialog. Returns the request body, or undefined if the user cancels.
+// Asks for a reason in a dialog. Returns it with any request body, or undefined if cancelled.
 async function confirmWithReason(button) {
   const form = dialog.querySelector('form');
   const hasHours = 'hours' in button.dataset;
@@ -107,7 +107,7 @@ async function confirmWithReason(button) {
   const { hours, reason } = Object.fromEntries(new FormData(form));
   // Count the pause from the database's time, because the browser's clock may be wrong.
   const until = new Date(Date.parse(byId('age')?.dateTime) + hours * HOUR_MS);
-  return hasHours ? { reason, until } : { reason };
+  return hasHours ? { reason, body: { until } } : { reason };
 }
 
 async function outcomeOfRun(location) {
@@ -116,7 +116,7 @@ async function outcomeOfRun(location) {
     const { id, state, steps, error } = await (await call('GET', url)).json();
     const done = steps.filter((step) => step.outcome === 'done').length;
     const failed = steps.filter((step) => step.outcome.failed).length;
-    if (error) return `Maintenance run ${id} failed: ${error}`;
+    if (error) return `Maintenance run ${id} failed: ${error.message}`;
     if (steps.length) return `Maintenance run ${id}. Steps done: ${done}, failed: ${failed}.`;
     if (state !== 'running') return `Maintenance run ${id} had nothing to do.`;
 
@@ -133,11 +133,8 @@ async function act(button) {
   if (button.dataset.title) {
     const confirmation = await confirmWithReason(button);
     if (!confirmation) return;
-    if (method === 'DELETE') {
-      url.searchParams.set('reason', confirmation.reason);
-    } else {
-      body = confirmation;
-    }
+    url.searchParams.set('reason', confirmation.reason);
+    body = confirmation.body;
   }
 
   show('Working…');
