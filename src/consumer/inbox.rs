@@ -83,6 +83,9 @@ pub struct Inbox {
     pub(super) target: Target,
     pub(super) metrics: Metrics,
     pub(super) lock_timeout: Duration,
+    /// The `idle_in_transaction_session_timeout` of each transaction. Only a `Consumer` sets it,
+    /// because no other transaction has a time limit.
+    pub(super) idle_timeout: Option<Duration>,
     isolation: Option<Isolation>,
     retention: Option<TimeDelta>,
     /// The columns and keys of the table, once they have been read. Clones share them.
@@ -128,6 +131,7 @@ impl Inbox {
                 uses_prepared_statements: true,
             },
             lock_timeout: DEFAULT_LOCK_TIMEOUT,
+            idle_timeout: None,
             isolation: None,
             retention: None,
             cached_table: Arc::default(),
@@ -353,8 +357,9 @@ impl Inbox {
     /// let mut transaction = pool.begin().await?;
     /// if inbox.claim(&mut transaction, &message).await? == Claim::New {
     ///     sqlx::query("update stock set amount = amount - 1").execute(&mut *transaction).await?;
-    ///     commit(transaction).await?;
     /// }
+    /// // Commit a duplicate too, so that the inbox remembers it for another retention period.
+    /// commit(transaction).await?;
     /// // Acknowledge the message now.
     /// # Ok(())
     /// # }
@@ -424,15 +429,18 @@ impl Inbox {
         Lease::begin(pool, self.transaction_settings_sql()).await
     }
 
-    fn transaction_settings_sql(&self) -> String {
+    pub(super) fn transaction_settings_sql(&self) -> String {
         let isolation = match self.isolation {
             None => "",
             Some(Isolation::RepeatableRead) => "set transaction isolation level repeatable read;",
             Some(Isolation::Serializable) => "set transaction isolation level serializable;",
         };
-        // Use at least 1 ms, because a `lock_timeout` of 0 disables the timeout.
-        let milliseconds = self.lock_timeout.as_millis().clamp(1, i32::MAX as u128);
-        format!("{isolation} set local lock_timeout = {milliseconds}")
+        let mut sql = isolation.to_owned();
+        sql += &set_timeout_sql("lock_timeout", self.lock_timeout);
+        if let Some(timeout) = self.idle_timeout {
+            sql += &set_timeout_sql("idle_in_transaction_session_timeout", timeout);
+        }
+        sql
     }
 
     /// Inserts the messages into the inbox, calls `handle` with the indexes of the new ones, and
@@ -561,6 +569,12 @@ impl Inbox {
         }
         Ok(())
     }
+}
+
+fn set_timeout_sql(name: &str, timeout: Duration) -> String {
+    // A value of 0 would disable the timeout, and PostgreSQL accepts none above `i32::MAX`.
+    let milliseconds = timeout.as_millis().clamp(1, i32::MAX as u128);
+    format!("set local {name} = {milliseconds};")
 }
 
 /// Fails outside a transaction, where a message would be recorded without its work.

@@ -34,6 +34,7 @@ mod message;
 mod message_id;
 mod metrics;
 mod outcome;
+mod pool;
 mod retry_rules;
 mod sqlstate;
 mod table;

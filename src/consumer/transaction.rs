@@ -9,7 +9,7 @@ use std::{
 
 use sqlx::{
     AssertSqlSafe, Connection, Executor, PgConnection, PgPool, Postgres, SqlSafeStr, Transaction,
-    pool::PoolConnection, postgres::PgTransactionManager,
+    postgres::PgTransactionManager,
 };
 use sqlx_core::transaction::TransactionManager;
 use tokio::{
@@ -21,6 +21,7 @@ use super::{
     classify::Stage,
     error::{BoxError, Error},
     kind::ErrorKind,
+    pool::PooledConnection,
     retry_rules::Blame,
 };
 
@@ -42,7 +43,7 @@ const ROLLBACK_TIMEOUT: Duration = Duration::from_secs(5);
 /// every other case. Work on any other connection is not part of this transaction, and can
 /// therefore happen twice.
 #[derive(Debug)]
-pub struct HandlerTransaction(OwnedMutexGuard<PoolConnection<Postgres>>);
+pub struct HandlerTransaction(OwnedMutexGuard<PooledConnection>);
 
 impl HandlerTransaction {
     /// Runs a handler in a new transaction, without recording a message in an inbox. If the handler
@@ -83,7 +84,7 @@ impl DerefMut for HandlerTransaction {
 
 /// The connection of a [`Lease`], which is lent to one handler at a time.
 #[derive(Clone)]
-pub(super) struct SharedConnection(Arc<Mutex<PoolConnection<Postgres>>>);
+pub(super) struct SharedConnection(Arc<Mutex<PooledConnection>>);
 
 impl SharedConnection {
     /// Lends the connection. Fails if an earlier handler has kept its transaction.
@@ -127,8 +128,7 @@ impl Lease {
     /// Takes a connection from the pool and begins a transaction. The statements in `settings` run
     /// at the start of this transaction and of each later one.
     pub(super) async fn begin(pool: &PgPool, settings: String) -> Result<Self, Error> {
-        let connection = pool
-            .acquire()
+        let connection = PooledConnection::acquire(pool)
             .await
             .map_err(|error| Error::from_stage(Stage::Begin, error))?;
         let statement = AssertSqlSafe(format!("begin; {settings}")).into_sql_str();
@@ -145,6 +145,16 @@ impl Lease {
             .await
             .map_err(|error| Error::from_stage(Stage::Begin, error))?;
         Ok(lease)
+    }
+
+    /// Replaces the settings, for the open transaction and for each later one.
+    pub(super) async fn change_settings(&mut self, settings: String) -> Result<(), Error> {
+        self.settings.clone_from(&settings);
+        self.transaction()?
+            .execute(AssertSqlSafe(settings))
+            .await
+            .map_err(Error::from_own_statement)?;
+        Ok(())
     }
 
     /// How long the connection has been out of the pool.
@@ -242,7 +252,7 @@ fn queue_rollback(connection: &mut PgConnection) {
 }
 
 /// Rolls back. If the server does not confirm that, it fails and the connection is closed on drop.
-async fn roll_back_or_close(connection: &mut PoolConnection<Postgres>) -> sqlx::Result<()> {
+async fn roll_back_or_close(connection: &mut PooledConnection) -> sqlx::Result<()> {
     let result = match timeout(ROLLBACK_TIMEOUT, roll_back(connection)).await {
         Ok(result) => result,
         Err(elapsed) => Err(sqlx::Error::Io(elapsed.into())),

@@ -1,10 +1,17 @@
 //! The service and the library behind pgbouncer.
 
-use inboxd::consumer::{BoxError, HandlerTransaction, Inbox, Message, MessageId, Outcome};
+use std::time::Duration;
+
+use inboxd::consumer::{
+    BoxError, HandlerTransaction, Inbox, Message, MessageId, Outcome,
+    broker::{Consumer, Delivery, IdSource, MemorySource},
+};
 use sqlx::postgres::PgPoolOptions;
 
 use crate::support::{
-    Database, Output, Pgbouncer, database, inboxd,
+    Database, Output, PATIENCE, Pgbouncer,
+    broker::{assert_worked_once_in_order, never_pauses, numbered, prepared},
+    database, inboxd,
     scenario::{FIRST_PARTITION, Scenario},
 };
 
@@ -72,4 +79,41 @@ async fn an_inbox_without_prepared_statements_works_through_pgbouncer_in_transac
             .iter()
             .all(|outcome| *outcome == Outcome::Processed(()))
     );
+}
+
+/// The handlers occupy both of the pooler's sessions while the consumer tests the server.
+#[tokio::test]
+async fn slow_handlers_behind_pgbouncer_cause_no_pause_and_leave_no_setting_behind() {
+    let database = prepared().await;
+    let pgbouncer = Pgbouncer::start(database.options.get_port(), "transaction").await;
+    let options = database.options.clone().port(pgbouncer.port);
+    let pool = PgPoolOptions::new()
+        .max_connections(2)
+        .connect_lazy_with(options.extra_float_digits(None));
+    let inbox = Inbox::new("inbox").unwrap().without_prepared_statements();
+    let consumer = Consumer::new("billing", inbox, pool.clone(), IdSource::header("event-id"))
+        .with_concurrency(2)
+        .with_attempts(1);
+    let show = || {
+        sqlx::query_scalar::<_, String>("show idle_in_transaction_session_timeout")
+            .persistent(false)
+    };
+    let handler = async |mut transaction: HandlerTransaction, delivery: Delivery| {
+        assert_eq!(show().fetch_one(&mut *transaction).await?, "75s");
+        tokio::time::sleep(Duration::from_secs(18)).await;
+        sqlx::query("insert into work (id) values ($1)")
+            .bind(delivery.id.as_str())
+            .persistent(false)
+            .execute(&mut *transaction)
+            .await?;
+        anyhow::Ok(())
+    };
+
+    let (health, source) = (consumer.health(), MemorySource::new(numbered(0..2, 1)));
+    let watch = never_pauses(&health, PATIENCE);
+    consumer.run(source, watch, handler).await.unwrap();
+
+    assert_worked_once_in_order(&database, 2).await;
+    let mut transaction = pool.begin().await.unwrap();
+    assert_eq!(show().fetch_one(&mut *transaction).await.unwrap(), "0");
 }

@@ -9,7 +9,7 @@ use tokio_util::sync::CancellationToken;
 use tracing::Span;
 
 use super::{
-    checking::check,
+    checking::{check, full_pool},
     delivery::Delivery,
     dispatching::{dispatcher::Dispatcher, progress::Progress, worker::Worker},
     health::{Health, Status},
@@ -234,11 +234,17 @@ impl Consumer {
 
     /// Sets the time limit for one transaction, including the handlers of all its messages. A
     /// handler that is still running at the limit is cancelled, and counts as failed. The default
-    /// is 5 minutes.
+    /// is one minute, so **raise it if a message can take longer**, or that message is
+    /// dead-lettered.
     ///
     /// If an SQL statement is still running 5 seconds after the limit, the consumer closes the
     /// connection. That counts as a [lost connection](Consumer::with_attempts), and not as a
     /// failure of the handler.
+    ///
+    /// The limit also ends the wait for a connection that has gone silent, so a higher limit delays
+    /// the recovery from a failover. To release the locks of such a connection, each transaction
+    /// sets `idle_in_transaction_session_timeout` to the limit plus 15 seconds. If that setting has
+    /// a lower value other than 0 when the consumer starts, it is left unchanged.
     pub fn with_timeout(mut self, timeout: Duration) -> Self {
         self.settings.timeout = timeout;
         self
@@ -486,9 +492,13 @@ impl Consumer {
             refused_dead_letters: Mutex::default(),
             stuck_logged_at: Mutex::new(Instant::now()),
         };
+        let pool = &self.settings.pool;
         tokio::select! {
-            result = Dispatcher::new(&worker).run(receiver.into_stream(), handler) => result,
+            // The pool is examined before the regular check can take its last connection.
+            biased;
+            never = full_pool::watch(pool, &progress, &self.health) => match never {},
             error = check::watch_database(&self.settings, &self.health) => Err(error),
+            result = Dispatcher::new(&worker).run(receiver.into_stream(), handler) => result,
         }
     }
 }

@@ -92,7 +92,7 @@ pub(crate) enum Problem {
     Broker,
     /// A message has hit an outage, and none has been committed since.
     Processing,
-    /// The regular check of the database has failed.
+    /// A check of the database has failed: see `check.rs` and `full_pool.rs`.
     Database,
     /// A message that the consumer holds could not be dead-lettered.
     DeadLetter,

@@ -73,7 +73,7 @@
 //!
 //! The consumer treats the following errors as a database outage:
 //!
-//! - The database is unreachable, full or read-only.
+//! - The database is unreachable, full or read-only, or a connection has gone silent.
 //! - A lock timeout or a statement timeout has expired.
 //! - A table, a partition, a column or a privilege is missing.
 //!

@@ -14,7 +14,7 @@ use crate::consumer::{BoxError, Inbox};
 // The methods of `Consumer` document these defaults.
 const MAX_DEFAULT_CONCURRENCY: usize = 10;
 const DEFAULT_PAUSE_THRESHOLD: usize = 10;
-const DEFAULT_TIMEOUT: Duration = Duration::from_secs(5 * 60);
+const DEFAULT_TIMEOUT: Duration = Duration::from_secs(60);
 const DEFAULT_SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(20);
 
 type FindKey = dyn Fn(&Delivery) -> Option<String> + Send + Sync;

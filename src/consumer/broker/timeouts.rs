@@ -16,6 +16,23 @@ pub(crate) const CONNECT_TIMEOUT: Duration = Duration::from_secs(30);
 /// Even an overdue shutdown waits this long for the broker to take back the messages.
 const SHORTEST_DISCONNECT: Duration = Duration::from_secs(2);
 
+/// The server keeps an idle transaction this much longer than the consumer waits for it.
+const SERVER_MARGIN: Duration = Duration::from_secs(5);
+
+/// A handler was still running at the time limit of its transaction.
+#[derive(Debug, thiserror::Error)]
+#[error(
+    "the transaction exceeded its time limit of {0:?}; make the handler faster, or raise the limit \
+     with Consumer::with_timeout"
+)]
+pub(crate) struct TimeLimitExceeded(pub(crate) Duration);
+
+/// The idle time after which the server ends a transaction that has this time limit. The consumer
+/// has given up by then, so the server's error never uses up an attempt.
+pub(crate) fn for_abandoned_transaction(limit: Duration) -> Duration {
+    limit.saturating_add(ANSWER_TIMEOUT + SERVER_MARGIN)
+}
+
 /// The timeout for disconnecting from the broker, given what is left of the shutdown timeout.
 pub(crate) fn for_disconnect(time_left: Duration) -> Duration {
     time_left.clamp(SHORTEST_DISCONNECT, ANSWER_TIMEOUT)
@@ -41,7 +58,10 @@ pub(crate) async fn await_database<T>(
 }
 
 pub(crate) fn database_timeout_error(limit: Duration) -> Error {
-    let reason = format!("PostgreSQL did not respond within {limit:?}");
+    let reason = format!(
+        "PostgreSQL did not respond within {limit:?}; either the connection has gone silent, as it \
+         can after a failover, or the server is overloaded or waits for a synchronous standby"
+    );
     Error::new(ErrorKind::Unavailable, reason)
 }
 

@@ -248,15 +248,22 @@ async fn the_shutdown_has_the_limit_that_is_set() {
         CancellationToken::new(),
         MemorySource::new(numbered(0..1, 1)),
     );
-    let consumer = consumer(&database.pool).with_shutdown_timeout(Duration::from_millis(100));
-    let run = consumer.run(source.clone(), started.cancelled(), async |_, _| {
+    let consumer = consumer(&database.pool).with_shutdown_timeout(Duration::from_secs(3));
+    let mut shutdown_at = None;
+    let shutdown = async {
+        started.cancelled().await;
+        // From here on, the measured time does not depend on the machine's load.
+        tokio::time::pause();
+        shutdown_at = Some(tokio::time::Instant::now());
+    };
+    let run = consumer.run(source.clone(), shutdown, async |_, _| {
         started.cancel();
         pending::<anyhow::Result<()>>().await
     });
-    timeout(Duration::from_secs(19), run)
-        .await
-        .unwrap()
-        .unwrap();
+    timeout(PATIENCE, run).await.unwrap().unwrap();
+
+    let elapsed_ms = shutdown_at.unwrap().elapsed().as_millis();
+    assert!((3_000..3_010).contains(&elapsed_ms), "{elapsed_ms} ms");
     assert_eq!(source.acknowledged(), 0);
 }
 

@@ -5,6 +5,8 @@ mod health;
 mod names;
 mod pause;
 mod rules;
+mod silence;
+mod slowness;
 mod telemetry;
 
 use crate::support::broker::*;

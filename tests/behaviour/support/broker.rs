@@ -141,6 +141,16 @@ pub(crate) async fn working(health: &Health) {
     eventually("a working consumer", is_working).await;
 }
 
+/// Waits until the consumer works, and panics if it stops working within `duration`.
+pub(crate) async fn never_pauses(health: &Health, duration: Duration) {
+    working(health).await;
+    let start = tokio::time::Instant::now();
+    while start.elapsed() < duration {
+        assert_eq!(health.status(), Status::Working);
+        tokio::time::sleep(Duration::from_millis(100)).await;
+    }
+}
+
 /// The error with which a run ends.
 pub(crate) async fn refusal(consumer: Consumer, source: impl Source) -> String {
     let health = consumer.health();

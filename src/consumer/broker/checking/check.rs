@@ -3,10 +3,14 @@
 
 use std::{collections::BTreeSet, time::Duration};
 
-use sqlx::{PgConnection, PgPool};
+use sqlx::PgConnection;
 use tokio::time::sleep;
 
-use super::names::{self, Protection};
+use super::{
+    full_pool,
+    names::{self, Protection},
+    server_limits,
+};
 use crate::consumer::{
     Error, ErrorKind,
     backoff::Backoff,
@@ -18,11 +22,12 @@ use crate::consumer::{
     retry_rules::Blame,
 };
 
-const STATEMENT_TIMEOUT_QUERY: &str =
-    "select setting::int from pg_catalog.pg_settings where name = 'statement_timeout'";
-
 /// How often a running consumer checks the database.
 const CHECK_INTERVAL: Duration = Duration::from_secs(10);
+
+/// The pause after a failed check. It is short, because after a failover each check rids the pool
+/// of a silent connection.
+const RECHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The column that stores the consumer's name, if the inbox has it in a key.
 const DEFAULT_NAME_COLUMN: &str = "consumer";
@@ -50,26 +55,35 @@ pub(crate) async fn wait_for_inbox(settings: &mut Settings, health: &Health) -> 
 /// Returns only if the consumer is misconfigured, which must end the run. Other errors are reported
 /// to `health`.
 pub(crate) async fn watch_database(settings: &Settings, health: &Health) -> Error {
+    let mut interval = CHECK_INTERVAL;
     loop {
-        sleep(CHECK_INTERVAL).await;
+        sleep(interval).await;
+        interval = CHECK_INTERVAL;
         match check_while_running(settings).await {
             Ok(()) => health.resolve(Problem::Database),
             Err(error) if error.kind == ErrorKind::Misconfigured => return error,
-            // If the pool is full, the check has only waited behind handlers that work.
-            Err(_) if is_pool_full(&settings.pool) => health.resolve(Problem::Database),
-            Err(error) => health.report(Problem::Database, error),
+            // The check may only have waited behind handlers. `full_pool::watch` finds that out.
+            Err(_) if full_pool::is_full(&settings.pool) => {}
+            Err(error) => {
+                health.report(Problem::Database, error);
+                interval = RECHECK_INTERVAL;
+            }
         }
     }
 }
 
 /// Makes one attempt to check the inbox and register the consumer's name. It also completes
-/// `settings` with the name column and the lock timeout.
+/// `settings` with the name column and the server's time limits.
 async fn check_at_start(settings: &mut Settings) -> Result<(), Error> {
     let mut lease = timeouts::begin(&settings.inbox, &settings.pool).await?;
     let check = async {
+        server_limits::choose(settings, &mut *lease.transaction()?).await?;
+        // This transaction needs the limits too, or a lost commit would keep the name locked.
+        let limits = settings.inbox.transaction_settings_sql();
+        lease.change_settings(limits).await?;
+
         let mut transaction = lease.transaction()?;
         resolve_columns(settings, &mut transaction).await?;
-        limit_lock_timeout(settings, &mut transaction).await?;
         let protection = names::register(settings, &mut transaction).await?;
         drop(transaction);
         lease.commit().await?;
@@ -145,31 +159,4 @@ async fn resolve_columns(
     settings.is_name_in_key = is_name_in_key;
     settings.name_column = name_column;
     Ok(())
-}
-
-/// Lowers the lock timeout to half of the other time limits. Otherwise one of those could end a
-/// lock wait first, which would look like the fault of a slow message.
-async fn limit_lock_timeout(
-    settings: &mut Settings,
-    connection: &mut PgConnection,
-) -> Result<(), Error> {
-    let statement_timeout_ms: i32 = sqlx::query_scalar(STATEMENT_TIMEOUT_QUERY)
-        .persistent(false)
-        .fetch_one(connection)
-        .await
-        .map_err(Error::from_own_statement)?;
-
-    let mut limit = settings.timeout;
-    // A statement timeout of 0 means that there is none.
-    if statement_timeout_ms > 0 {
-        let statement_timeout = Duration::from_millis(statement_timeout_ms.unsigned_abs().into());
-        limit = limit.min(statement_timeout);
-    }
-    settings.inbox.lock_timeout = settings.inbox.lock_timeout.min(limit / 2);
-    Ok(())
-}
-
-/// Whether the pool may open no further connection. Idle connections count too.
-fn is_pool_full(pool: &PgPool) -> bool {
-    pool.size() >= pool.options().get_max_connections()
 }

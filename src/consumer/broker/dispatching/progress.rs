@@ -6,6 +6,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 #[derive(Default)]
 pub(crate) struct Progress {
     processed: AtomicUsize,
+    commits: AtomicUsize,
 }
 
 impl Progress {
@@ -14,7 +15,13 @@ impl Progress {
         self.processed.load(Ordering::Relaxed)
     }
 
-    pub(crate) fn add_processed(&self, messages: usize) {
-        self.processed.fetch_add(messages, Ordering::Relaxed);
+    /// How many transactions have committed, including those that had only duplicates.
+    pub(crate) fn commits(&self) -> usize {
+        self.commits.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn record_commit(&self, processed: usize) {
+        self.processed.fetch_add(processed, Ordering::Relaxed);
+        self.commits.fetch_add(1, Ordering::Relaxed);
     }
 }

@@ -251,7 +251,7 @@ impl Worker<'_> {
     /// Updates the progress, the health and the pause after a commit. `processed` is the number of
     /// messages that were not duplicates.
     fn record_commit(&self, processed: usize, attempt: Attempt) {
-        self.progress.add_processed(processed);
+        self.progress.record_commit(processed);
         self.health.resolve(Problem::Processing);
         self.health.resolve(Problem::Database);
         // A batch of duplicates has run no handler, so it must not end the pause.
@@ -564,13 +564,7 @@ async fn catch_panic_or_timeout(
 ) -> Result<(), BoxError> {
     match timeout(time_left, panics::catch_async(handling)).await {
         Ok(result) => result.flatten(),
-        Err(_) => {
-            let reason = format!(
-                "the transaction exceeded its time limit of {limit:?}; make the handler faster, or \
-                 raise the limit with Consumer::with_timeout"
-            );
-            Err(reason.into())
-        }
+        Err(_) => Err(timeouts::TimeLimitExceeded(limit).into()),
     }
 }
 

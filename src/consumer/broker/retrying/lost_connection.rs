@@ -6,7 +6,8 @@ use sqlx::{PgPool, Row};
 
 use crate::consumer::{
     Error, ErrorKind,
-    broker::timeouts::{self, ANSWER_TIMEOUT},
+    broker::timeouts::{self, ANSWER_TIMEOUT, TimeLimitExceeded},
+    pool::PooledConnection,
 };
 
 /// The shortest time limit after which the server ends a session, in milliseconds. It is null if
@@ -22,8 +23,9 @@ const SESSION_LIMIT_QUERY: &str = "select min(nullif(setting::int, 0)) from pg_c
 ///    too slow. The server does send its reason. But a write to a closed Unix socket fails at once,
 ///    and sqlx then reads nothing more. A postponement, and a commit that may have succeeded, are
 ///    never blamed on the handler.
-/// 3. Otherwise the error stays as it is.
-pub(crate) async fn diagnose(pool: &PgPool, mut error: Error, duration: Duration) -> Error {
+/// 3. Otherwise the error keeps its kind.
+pub(crate) async fn diagnose(pool: &PgPool, error: Error, duration: Duration) -> Error {
+    let mut error = explain_time_limit(error);
     let Ok(limit) = timeouts::await_database(ANSWER_TIMEOUT, read_session_limit(pool)).await else {
         error.is_connection_lost = false;
         return error;
@@ -42,6 +44,22 @@ pub(crate) async fn diagnose(pool: &PgPool, mut error: Error, duration: Duration
     }
 }
 
+/// Rewords the error of a handler that has run out of time, because the handler may only have been
+/// waiting for its connection.
+fn explain_time_limit(error: Error) -> Error {
+    let Some(TimeLimitExceeded(limit)) = error.find() else {
+        return error;
+    };
+    let reason = format!(
+        "the transaction exceeded its time limit of {limit:?}, and PostgreSQL did not confirm the \
+         rollback; either the connection has gone silent, as it can after a failover, or a \
+         statement needs more time than Consumer::with_timeout allows"
+    );
+    let mut explained = Error::new(error.kind, reason);
+    explained.is_connection_lost = true;
+    explained
+}
+
 /// Whether the error reports only the lost connection, and the transaction cannot have committed.
 fn is_unexplained_loss(error: &Error) -> bool {
     let is_broken_pipe =
@@ -52,8 +70,13 @@ fn is_unexplained_loss(error: &Error) -> bool {
 }
 
 async fn read_session_limit(pool: &PgPool) -> Result<Option<Duration>, Error> {
+    let mut connection = PooledConnection::acquire(pool)
+        .await
+        .map_err(Error::from_own_statement)?;
     // A simple query prepares nothing, so it works through a pooler without a transaction.
-    let row = sqlx::raw_sql(SESSION_LIMIT_QUERY).fetch_one(pool).await;
+    let row = sqlx::raw_sql(SESSION_LIMIT_QUERY)
+        .fetch_one(&mut *connection)
+        .await;
     let limit_ms: Option<i32> = row
         .and_then(|row| row.try_get(0))
         .map_err(Error::from_own_statement)?;

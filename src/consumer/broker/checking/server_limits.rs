@@ -1,0 +1,50 @@
+//! Chooses the time limits that the server enforces in a consumer's transactions. They follow from
+//! the consumer's own limit, and from the server's settings when the consumer starts.
+
+use std::time::Duration;
+
+use sqlx::PgConnection;
+
+use crate::consumer::{
+    Error,
+    broker::{settings::Settings, timeouts},
+};
+
+const LIMIT_QUERY: &str =
+    "select nullif(setting::int, 0) from pg_catalog.pg_settings where name = $1";
+
+/// Sets these limits in the consumer's inbox:
+///
+/// 1. The lock timeout is at most half of the other time limits. Otherwise one of those could end a
+///    lock wait first, which would look like the fault of a slow message.
+/// 2. The server ends a transaction that the consumer has abandoned, which releases its messages.
+///    If the server has a lower limit for that, it stays in effect.
+pub(super) async fn choose(
+    settings: &mut Settings,
+    connection: &mut PgConnection,
+) -> Result<(), Error> {
+    let statement_timeout = read_limit(connection, "statement_timeout").await?;
+    let idle_timeout = read_limit(connection, "idle_in_transaction_session_timeout").await?;
+
+    let inbox = &mut settings.inbox;
+    let shortest_limit = settings.timeout.min(statement_timeout);
+    inbox.lock_timeout = inbox.lock_timeout.min(shortest_limit / 2);
+
+    let abandoned_after = timeouts::for_abandoned_transaction(settings.timeout);
+    inbox.idle_timeout = (abandoned_after <= idle_timeout).then_some(abandoned_after);
+    Ok(())
+}
+
+/// Reads a time limit of the session. Returns [`Duration::MAX`] if the limit is turned off.
+async fn read_limit(connection: &mut PgConnection, name: &str) -> Result<Duration, Error> {
+    let limit_ms: Option<i32> = sqlx::query_scalar(LIMIT_QUERY)
+        .bind(name)
+        .persistent(false)
+        .fetch_one(connection)
+        .await
+        .map_err(Error::from_own_statement)?;
+    Ok(match limit_ms {
+        Some(limit_ms) => Duration::from_millis(limit_ms.unsigned_abs().into()),
+        None => Duration::MAX,
+    })
+}

@@ -1,0 +1,249 @@
+//! Connections to the database that go silent. These tests mostly wait, so each runs its cases
+//! concurrently. `slowness.rs` has the harmless situations that look similar.
+
+use std::time::Instant;
+
+use futures_util::future::join_all;
+use inboxd::consumer::{
+    Isolation, Message, MessageId, Outcome,
+    broker::{MemoryReceipt, MemorySource, Received},
+};
+use tokio::time::sleep;
+
+use super::{rules::consume, *};
+use crate::support::{Loss, ServerSide};
+
+const LIMIT: Duration = Duration::from_secs(5);
+const MESSAGES_PER_CASE: usize = 4;
+
+/// Delivers nothing before the token's signal.
+struct Gated(MemorySource, CancellationToken);
+
+impl Source for Gated {
+    const SYSTEM: &'static str = "gated";
+
+    type Receipt = MemoryReceipt;
+
+    async fn connect(&mut self, _: Demand) -> Result<(), SourceError> {
+        Ok(())
+    }
+
+    async fn next(&mut self) -> Result<Option<Received<MemoryReceipt>>, SourceError> {
+        self.1.cancelled().await;
+        self.0.next().await
+    }
+
+    async fn close(self) {}
+}
+
+/// A pool that a single silent connection fills.
+pub(super) async fn pool_of_one(database: &Database, acquire_timeout: Duration) -> (PgPool, Proxy) {
+    let proxy = Proxy::start(database.options.get_port()).await;
+    let pool = PgPoolOptions::new()
+        .max_connections(1)
+        .acquire_timeout(acquire_timeout)
+        .connect_lazy_with(database.options.clone().port(proxy.port));
+    (pool, proxy)
+}
+
+#[derive(Debug, Clone, Copy)]
+struct Case {
+    /// `None` silences the connection while it is idle in the pool.
+    loss: Option<Loss>,
+    server_side: ServerSide,
+    has_batch_handler: bool,
+}
+
+fn cases() -> Vec<Case> {
+    let losses = [
+        Some(Loss::Request("begin")),
+        // Only the claim sends the topic.
+        Some(Loss::AnswerTo(QUEUE)),
+        Some(Loss::Request("insert into work")),
+        Some(Loss::Request("commit")),
+        Some(Loss::AnswerTo("commit")),
+        // The return to the pool ends the transaction that the last commit has begun.
+        Some(Loss::Request("ROLLBACK")),
+        None,
+    ];
+    let mut cases = Vec::new();
+    for loss in losses {
+        for server_side in [ServerSide::Open, ServerSide::Closed] {
+            for has_batch_handler in [false, true] {
+                cases.push(Case {
+                    loss,
+                    server_side,
+                    has_batch_handler,
+                });
+            }
+        }
+    }
+    cases
+}
+
+/// Takes long enough that the connection returns to the pool after each transaction.
+async fn record_slowly(
+    mut transaction: HandlerTransaction,
+    deliveries: Vec<Delivery>,
+) -> anyhow::Result<()> {
+    sleep(Duration::from_millis(150)).await;
+    record_batch(&mut transaction, &deliveries).await
+}
+
+/// Consumes the messages of a case. Returns the proxy, which keeps the abandoned session open.
+async fn consume_through_silence(database: &Database, number: usize, case: Case) -> Proxy {
+    // An idle connection must be replaced long before the pool would give up on it.
+    let acquire_timeout = if case.loss.is_some() { LIMIT } else { PATIENCE };
+    let (pool, proxy) = pool_of_one(database, acquire_timeout).await;
+    let consumer = consumer(&pool)
+        .ordered_by(move |_| Some(number.to_string()))
+        .with_attempts(1)
+        .with_timeout(LIMIT);
+    let health = consumer.health();
+    let first_id = number * MESSAGES_PER_CASE;
+    let memory = MemorySource::new(numbered(first_id..first_id + MESSAGES_PER_CASE, 1));
+    let gate = CancellationToken::new();
+    let source = Gated(memory.clone(), gate.clone());
+
+    let silence = async {
+        working(&health).await;
+        let is_idle = async || (pool.num_idle() == 1).then_some(());
+        eventually("an idle connection", is_idle).await;
+        match case.loss {
+            Some(loss) => proxy.silence_at(loss, case.server_side),
+            None => proxy.silence(case.server_side),
+        }
+        gate.cancel();
+        sleep(PATIENCE).await;
+        panic!("{case:?} is stuck: {:?}", health.status());
+    };
+    if case.has_batch_handler {
+        let consumer = consumer.with_batches(2, LIMIT);
+        consumer
+            .run_batches(source, silence, record_slowly)
+            .await
+            .unwrap();
+    } else {
+        let handler = |transaction, delivery| record_slowly(transaction, vec![delivery]);
+        consumer.run(source, silence, handler).await.unwrap();
+    }
+
+    assert!(!proxy.is_silence_pending(), "{case:?}");
+    assert_eq!(memory.acknowledged(), MESSAGES_PER_CASE, "{case:?}");
+    let dead = memory.dead_letters();
+    assert!(dead.is_empty(), "{case:?}: {dead:?}");
+    proxy
+}
+
+#[tokio::test]
+#[ignore = "slow"]
+async fn every_message_is_processed_once_wherever_its_connection_goes_silent() {
+    let server = Server::start(&[]);
+    let database = prepare(server.database().await).await;
+    let runs = cases()
+        .into_iter()
+        .enumerate()
+        .map(|(number, case)| consume_through_silence(&database, number, case));
+    let proxies = join_all(runs).await;
+
+    assert_worked_once_in_order(&database, proxies.len() * MESSAGES_PER_CASE).await;
+    let none_abandoned = "select from pg_stat_activity having every(state !~ 'in transaction')";
+    database.wait_for(none_abandoned).await;
+}
+
+#[tokio::test]
+#[ignore = "slow"]
+async fn a_consumer_starts_although_the_commit_that_registers_its_name_is_lost() {
+    let database = prepared().await;
+    let (pool, proxy) = pool_of_one(&database, LIMIT).await;
+    proxy.silence_at(Loss::Request("commit"), ServerSide::Open);
+
+    consume(consumer(&pool).with_timeout(LIMIT), numbered(0..1, 1), work).await;
+    assert_worked_once_in_order(&database, 1).await;
+}
+
+#[tokio::test]
+#[ignore = "slow"]
+async fn a_silent_statement_is_reported_as_a_silent_connection() {
+    let database = prepared().await;
+    let (pool, proxy) = pool_of_one(&database, LIMIT).await;
+    proxy.silence_at(Loss::Request("insert into work"), ServerSide::Closed);
+    let consumer = consumer(&pool)
+        .with_timeout(LIMIT)
+        .with_backoff(PATIENCE, PATIENCE);
+    let health = consumer.health();
+
+    let reported = paused(&health, "the connection has gone silent");
+    let source = MemorySource::new(numbered(0..1, 1));
+    consumer.run(source, reported, work).await.unwrap();
+}
+
+#[tokio::test]
+#[ignore = "slow"]
+async fn an_outage_is_reported_within_30_seconds_although_handlers_fill_the_pool() {
+    let database = prepared().await;
+    let (pool, proxy) = pool_of_one(&database, PATIENCE).await;
+    let consumer = consumer(&pool).with_shutdown_timeout(Duration::ZERO);
+    let (health, cut) = (consumer.health(), CancellationToken::new());
+    let handler = async |transaction, delivery| {
+        proxy.silence(ServerSide::Open);
+        proxy.mute();
+        cut.cancel();
+        work(transaction, delivery).await
+    };
+    let watch = async {
+        timeout(PATIENCE, cut.cancelled()).await.unwrap();
+        let cut_at = Instant::now();
+        paused(&health, "did not respond").await;
+        assert!(cut_at.elapsed() < Duration::from_secs(30));
+        proxy.restore();
+        working(&health).await;
+    };
+    let source = MemorySource::new(numbered(0..1, 1));
+    consumer.run(source, watch, handler).await.unwrap();
+}
+
+async fn show_idle_timeout(connection: &mut sqlx::PgConnection) -> sqlx::Result<String> {
+    let show = sqlx::query_scalar("show idle_in_transaction_session_timeout");
+    show.fetch_one(connection).await
+}
+
+#[tokio::test]
+async fn only_a_consumer_limits_idle_transactions_and_a_lower_limit_of_the_server_stays() {
+    let database = prepared().await;
+    for (of_server, limit, expected) in [
+        ("0", None, "75s"),
+        ("1h", None, "75s"),
+        ("50s", None, "50s"),
+        ("0", Some(Duration::from_secs(600)), "615s"),
+        ("0", Some(Duration::MAX), "2147483647ms"),
+    ] {
+        database.execute("delete from inbox").await;
+        let setting = [("idle_in_transaction_session_timeout", of_server)];
+        let pool = PgPoolOptions::new()
+            .max_connections(1)
+            .connect_lazy_with(database.options.clone().options(setting));
+        let inbox = Inbox::new("inbox")
+            .unwrap()
+            .with_isolation(Isolation::RepeatableRead);
+        let id = IdSource::header("event-id");
+        let mut consumer =
+            Consumer::new("billing", inbox.clone(), pool.clone(), id).with_attempts(1);
+        if let Some(limit) = limit {
+            consumer = consumer.with_timeout(limit);
+        }
+
+        // The later messages run in chained transactions.
+        let handler = async |mut transaction: HandlerTransaction, _| {
+            assert_eq!(show_idle_timeout(&mut transaction).await?, expected);
+            Ok(())
+        };
+        assert_eq!(consume(consumer, numbered(0..5, 1), handler).await, [""; 0]);
+
+        let message = Message::new(MessageId::new("other").unwrap(), QUEUE);
+        let show =
+            async |mut transaction: HandlerTransaction| show_idle_timeout(&mut transaction).await;
+        let outcome = inbox.process(&pool, &message, show).await.unwrap();
+        assert_eq!(outcome, Outcome::Processed(of_server.to_owned()));
+    }
+}
