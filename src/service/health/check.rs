@@ -245,8 +245,8 @@ impl Checker {
         })
     }
 
-    /// Sends the test inserts that are due to the inboxes that are not failing already, and returns
-    /// all problems. Stores the failed tests in `evidence`.
+    /// Sends the test inserts that are due, and returns all problems. Stores the failed tests in
+    /// `evidence`.
     async fn test_and_judge(
         &mut self,
         evidence: &mut Evidence,

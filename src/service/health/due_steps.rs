@@ -62,7 +62,8 @@ impl<'a> DueSteps<'a> {
     /// Within each of these groups, the first problem that is found hides the others.
     pub(super) fn problems(&self, statistics: &StatisticsByTable) -> Vec<Problem> {
         let problems = [
-            self.missing_partitions_problem()
+            self.used_up_problem()
+                .or_else(|| self.missing_partitions_problem())
                 .or_else(|| self.removed_today_problem())
                 .or_else(|| self.unopened_partitions_problem()),
             self.failed_configuration_problem()
@@ -114,6 +115,23 @@ impl<'a> DueSteps<'a> {
     /// Whether a step of this phase has failed in the last run, and is still due.
     pub(super) fn has_failed(&self, phase: Phase) -> bool {
         !self.errors_of_due_steps(phase).is_empty()
+    }
+
+    /// Reports that the last open partition has ended, although inserts still find a partition.
+    /// During a pause, the problems below report that as a warning.
+    fn used_up_problem(&self) -> Option<Problem> {
+        let now = self.observation.now;
+        let is_used_up = self.inbox.runway_end(now)? <= now && self.inbox.accepts_messages(now);
+        if !is_used_up || self.observation.pause.is_some() {
+            return None;
+        }
+
+        let phase = if self.has_failed(Phase::Provide) {
+            Phase::Provide
+        } else {
+            Phase::Open
+        };
+        Some(self.with_cause_and_remedy(phase, Problem::used_up_partitions()))
     }
 
     /// Reports the days that need a partition. The inbox is failing only if it accepts no messages.

@@ -13,6 +13,7 @@ use crate::service::{
 };
 
 const NEW_DATABASE: &str = "This database has no inbox yet";
+const USED_UP: &str = "the partitions are used up";
 
 /// The health of an inbox or of the whole database, or the severity of a problem.
 #[derive(
@@ -37,7 +38,7 @@ pub(crate) enum Status {
     Healthy,
     /// Each message is currently processed once, but something needs attention.
     Warning,
-    /// Inserts fail, or messages can be lost or processed twice.
+    /// Inserts fail, messages can be lost or processed twice, or the partitions are used up.
     Failing,
 }
 
@@ -175,6 +176,20 @@ impl Problem {
 
     pub(crate) fn is_new_database(&self) -> bool {
         self.summary == NEW_DATABASE
+    }
+
+    /// The problem of an inbox whose last open partition has ended, and still takes the new rows.
+    pub(super) fn used_up_partitions() -> Self {
+        Self::failing(ProblemKind::MissingPartition, USED_UP).detail(
+            "Maintenance has not provided a partition for today. This does not stop inserts or \
+             the detection of duplicates, but all new messages go into one partition, which keeps \
+             growing and cannot expire.",
+        )
+    }
+
+    /// Whether this problem means that inserts into `inbox` fail, or can give a wrong result.
+    pub(super) fn breaks_inserts_into(&self, inbox: &QualifiedName) -> bool {
+        self.severity == Status::Failing && self.summary != USED_UP && self.inboxes.contains(inbox)
     }
 
     /// Adds lines to the detail.

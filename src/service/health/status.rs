@@ -34,15 +34,17 @@ pub(super) struct Evidence {
 
 /// Returns the problems, the most severe first. Inboxes with the same cause share one problem.
 ///
-/// Failing, because inserts fail or messages can be lost or processed twice:
+/// Failing, because inserts fail, messages can be lost or processed twice, or maintenance has
+/// stopped:
 /// 1. The table is not a usable inbox, or has a defect that breaks inserts or deduplication.
-/// 2. The inbox has no partition for the current time.
+/// 2. The inbox has no partition for the current time. While the last partition takes the rows
+///    instead, a pause or an undo makes this a warning.
 /// 3. Inserts wait for a lock, consumers wait and nothing commits, the server is read-only, a
 ///    duplicate was accepted, or a test of the inbox or its disk fails and no message is committed.
 /// 4. A partition of today or earlier is lost or detached, and nobody has acknowledged that.
 ///
 /// Warnings:
-/// 1. A future partition is missing, or the last partition has to take later days' messages.
+/// 1. A future partition is missing, or is not open for inserts.
 /// 2. The last run failed, or one of its steps failed and is still due.
 /// 3. The retention is unknown or too long for the lock table. Or the stored policy keeps less than
 ///    the configuration, or less than it did before a recent change.

@@ -12,7 +12,7 @@ use chrono::{DateTime, Utc};
 use tokio::time::sleep;
 
 use super::{
-    Problem, Status,
+    Problem,
     commits::Commits,
     test_schedule::{Activity, TestSchedule},
 };
@@ -70,7 +70,7 @@ impl TestInserts {
         self.schedules.clear();
     }
 
-    /// Sends the tests that are due. An inbox that is failing for another reason gets none.
+    /// Sends the tests that are due. An inbox whose inserts are known to be broken gets none.
     ///
     /// A failed test is stored in `failed`. Only an unreachable database is returned as an error.
     pub(super) async fn send_due(
@@ -83,7 +83,11 @@ impl TestInserts {
         let mut inboxes: Vec<(&Inbox, Activity)> = observation
             .inboxes
             .iter()
-            .filter(|inbox| Status::of_inbox(inbox.name(), problems) != Status::Failing)
+            .filter(|inbox| {
+                !problems
+                    .iter()
+                    .any(|problem| problem.breaks_inserts_into(inbox.name()))
+            })
             .map(|inbox| (inbox, activity_of(inbox, observation, statistics)))
             .collect();
         self.prepare_check(&inboxes);
