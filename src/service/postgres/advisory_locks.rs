@@ -1,4 +1,4 @@
-//! The keys of inboxd's advisory locks, the wait for one, and the locks of adoptions and webhooks.
+//! The keys of inboxd's advisory locks, the wait for one, and the lock of adoptions.
 
 use std::time::Duration;
 
@@ -23,7 +23,7 @@ const ADOPTION_LOCK: i64 = RUN_LOCK + 2;
 pub(super) const SEQUENCE_LOCKS: i32 = 0x696e_6279;
 
 /// The first key of the two-key advisory lock that picks the inboxd process that calls a webhook.
-const WEBHOOK_LOCKS: i32 = SEQUENCE_LOCKS + 1;
+pub(super) const WEBHOOK_LOCKS: i32 = SEQUENCE_LOCKS + 1;
 
 /// The error message of [`acquire`] spells this time out.
 const MAX_WAIT: Duration = Duration::from_secs(600);
@@ -50,47 +50,6 @@ pub(crate) async fn release_all(session: &mut Session) -> Result<()> {
 pub(crate) async fn acquire_adoption_lock(session: &mut Session) -> Result<()> {
     let never_cancelled = CancellationToken::new();
     acquire(session, ADOPTION_LOCK, "adoption or undo", &never_cancelled).await?;
-    Ok(())
-}
-
-/// Tries to take a webhook's lock, and returns whether it did. The session keeps the lock until it
-/// disconnects.
-///
-/// The lock is won in exclusive mode and then kept in shared mode, so that it can be handed over.
-pub(crate) async fn try_webhook_lock(session: &mut Session, id: i32) -> Result<bool> {
-    let try_lock = sql!(
-        "select case
-           when not pg_try_advisory_lock({WEBHOOK_LOCKS}, {id}) then false
-           when pg_try_advisory_lock_shared({WEBHOOK_LOCKS}, {id})
-             then pg_advisory_unlock({WEBHOOK_LOCKS}, {id})
-         end",
-        WEBHOOK_LOCKS,
-        id
-    );
-    session.fetch_value(&Role::Login, try_lock).await
-}
-
-/// Moves a webhook's lock to a new session, without a moment in which another process could win it.
-/// Does nothing if another process has the lock.
-pub(crate) async fn hand_over_webhook_lock(
-    old: &mut Session,
-    new: &mut Session,
-    id: i32,
-) -> Result<()> {
-    if !try_webhook_lock(old, id).await? {
-        return Ok(());
-    }
-
-    let share = sql!(
-        "select pg_try_advisory_lock_shared({WEBHOOK_LOCKS}, {id})",
-        WEBHOOK_LOCKS,
-        id
-    );
-    new.fetch_value::<bool>(&Role::Login, share).await?;
-
-    // The server would notice the end of the old session only later.
-    let unlock = sql!("select true from pg_advisory_unlock_all()");
-    old.fetch_value::<bool>(&Role::Login, unlock).await?;
     Ok(())
 }
 

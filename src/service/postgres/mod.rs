@@ -23,6 +23,7 @@ pub(crate) mod store;
 mod template;
 pub(crate) mod test_insert;
 pub(crate) mod waits;
+pub(crate) mod webhook_lock;
 
 pub(crate) use self::{
     catalog::blockers::WaitsFor,

@@ -40,7 +40,9 @@ pub(crate) async fn serve(
     for mut context in contexts {
         context.schedule_interval = Some(schedule_interval);
         context.stop = stop.clone();
-        let webhook = receiver.as_ref().map(Receiver::new_webhook);
+        let webhook = receiver
+            .as_ref()
+            .map(|receiver| receiver.new_webhook(config.observer.interval()));
         let (database, workers) = ManagedDatabase::new(context, config, webhook);
         workers.spawn(&mut tasks, init_mode);
         databases.push(database);

@@ -1,7 +1,8 @@
 //! Posts each change of health to a webhook as JSON. Chat services such as Slack display `text`.
 //!
-//! Each change is posted once. If several inboxd processes run, only the holder of an advisory lock
-//! posts. The last post is stored in the database, so that a restart does not repeat it.
+//! If several inboxd processes run, the holder of an advisory lock posts. The last post is stored
+//! in the database, so that a restart does not repeat it. A repeated post is better than none, so
+//! every process posts once it has been unable to try the lock for a minute.
 
 use std::{sync::Arc, time::Duration};
 
@@ -11,7 +12,7 @@ use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
 use tokio::{
     sync::{Mutex, OwnedMutexGuard},
-    time::timeout,
+    time::{Instant, timeout},
 };
 use tracing::Instrument;
 
@@ -19,7 +20,7 @@ use crate::service::{
     error::Result,
     format,
     health::{Snapshot, Status},
-    postgres::{Database, Session, Store, advisory_locks, store::webhooks},
+    postgres::{Database, Session, Store, store::webhooks, webhook_lock::WebhookLock},
 };
 
 /// Keeps database queries short, so that they do not delay the next health check.
@@ -28,6 +29,13 @@ const POST_TIMEOUT: Duration = Duration::from_secs(10);
 const RETRIES: ExponentialBuilder = ExponentialBuilder::new()
     .with_min_delay(Duration::from_secs(2))
     .with_max_times(4);
+
+/// The lock's holder loses it if its next health check is this late. A working process can be late
+/// by about ten seconds, while it waits for a maintenance run or for a new connection.
+const LOCK_EXPIRES_AFTER: Duration = Duration::from_secs(40);
+
+/// After an outage of this length, a process no longer assumes that the lock's holder is alive.
+const LASTING_OUTAGE: Duration = Duration::from_secs(60);
 
 /// The receiver of the posts. All databases share it.
 #[derive(Clone)]
@@ -38,7 +46,8 @@ pub(super) struct Receiver {
 
 /// The posts about one database.
 pub(super) struct Webhook {
-    receiver_id: i32,
+    lock: WebhookLock,
+    check_interval: Duration,
     /// A post in progress holds this mutex.
     log: Arc<Mutex<PostLog>>,
 }
@@ -48,6 +57,8 @@ pub(super) struct Webhook {
 struct PostLog {
     receiver: Receiver,
     is_responsible: bool,
+    /// When the database last said who is responsible.
+    synchronized_at: Instant,
     /// The health status of the last post.
     posted: String,
     /// True if this process has sent a post that is not yet recorded in the database.
@@ -63,17 +74,22 @@ impl Receiver {
     }
 
     /// Creates the state of the posts about one database.
-    pub(super) fn new_webhook(&self) -> Webhook {
+    pub(super) fn new_webhook(&self, check_interval: Duration) -> Webhook {
         let log = PostLog {
             receiver: self.clone(),
             // Until the lock can be tried, this process posts. So an outage at startup is reported.
             is_responsible: true,
+            synchronized_at: Instant::now(),
             // Assume that "healthy" was posted, so that a first start without problems is silent.
             posted: Status::Healthy.to_string(),
             is_unsaved: false,
         };
         Webhook {
-            receiver_id: self.id(),
+            lock: WebhookLock {
+                receiver_id: self.id(),
+                idle_timeout: check_interval + LOCK_EXPIRES_AFTER,
+            },
+            check_interval,
             log: Arc::new(Mutex::new(log)),
         }
     }
@@ -115,7 +131,10 @@ impl Webhook {
         let must_follow_up = log.is_unsaved && log.posted != status;
         if !must_follow_up && let Some(session) = session {
             // Errors are ignored, because the health check reports them.
-            let _ = timeout(DATABASE_TIMEOUT, log.synchronize(session)).await;
+            let _ = timeout(DATABASE_TIMEOUT, log.synchronize(session, self.lock)).await;
+        }
+        if log.synchronized_at.elapsed() >= self.check_interval + LASTING_OUTAGE {
+            log.is_responsible = true;
         }
         if !log.is_responsible || log.posted == status {
             return;
@@ -127,7 +146,7 @@ impl Webhook {
 
     /// Moves the webhook's lock to the health check's new session, if this process has the lock.
     pub(super) async fn hand_over_lock(&self, old: &mut Session, new: &mut Session) -> Result<()> {
-        advisory_locks::hand_over_webhook_lock(old, new, self.receiver_id).await
+        self.lock.hand_over(old, new).await
     }
 
     pub(super) fn is_posting(&self) -> bool {
@@ -143,9 +162,9 @@ impl Webhook {
 impl PostLog {
     /// Tries to become the process that posts. Saves this process's last post if it is unsaved, and
     /// otherwise loads the last post, which another process may have sent.
-    async fn synchronize(&mut self, session: &mut Session) -> Result<()> {
-        let id = self.receiver.id();
-        let has_lock = advisory_locks::try_webhook_lock(session, id).await?;
+    async fn synchronize(&mut self, session: &mut Session, lock: WebhookLock) -> Result<()> {
+        let id = lock.receiver_id;
+        let has_lock = lock.try_acquire(session).await?;
 
         let mut store = Store::open(session).await?;
         if self.is_unsaved {
@@ -159,6 +178,7 @@ impl PostLog {
 
         // This comes last: a process that took over without the last post could repeat it.
         self.is_responsible = has_lock;
+        self.synchronized_at = Instant::now();
         Ok(())
     }
 }
