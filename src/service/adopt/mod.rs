@@ -30,6 +30,7 @@ mod worth;
 pub(crate) use self::{
     adoption::Adoption,
     plan::AdoptionPlan,
+    refusals::WAY_BACK,
     report::{Readiness, Report},
     step::step_progress,
     undo::{Undo, Undone},

@@ -1,12 +1,16 @@
 //! The reasons for which a table is not adopted, or not yet, each with its remedy.
 
+use chrono::{DateTime, TimeDelta, Utc};
+
 use super::{
     facts::{Dependent, DependentKind, Membership, Source},
     report::Finding,
 };
 use crate::service::{
     format,
-    inbox::{DAY_COLUMN, Defect, Identifier, Key, Parent, PartitionBy, Settings, TableObject},
+    inbox::{
+        DAY_COLUMN, Defect, Identifier, Inbox, Key, Parent, PartitionBy, Settings, TableObject,
+    },
     inspect,
     postgres::{remedy_sql, sql},
     run::command::Command,
@@ -14,6 +18,13 @@ use crate::service::{
 
 /// The largest table that can be partitioned by its ids. The attach reads it while inserts wait.
 const MAX_BYTES_BY_ID: i64 = 1_000_000;
+
+/// A partition that ends later than this is meant to take all future ids, as with `maxvalue`.
+const MAX_TIME_AHEAD: TimeDelta = TimeDelta::days(3650);
+
+/// The remedy for an operator who no longer wants a table to be partitioned by its ids.
+pub(crate) const WAY_BACK: &str =
+    "To convert it into an ordinary table, follow \"The way back\" in docs/uuidv7.md";
 
 const MOVE_TO_CONSUMER: &str = "Remove the trigger or rule, and do its work in the consumer \
                                 instead";
@@ -396,5 +407,51 @@ pub(super) fn check_uuid_key(key: &Key, source: &Source) -> Option<Finding> {
     Some(Finding::refusal(
         cause,
         "Such a table cannot be partitioned by UUIDv7 ids. Leave out --partition-by",
+    ))
+}
+
+/// Refuses a table whose partitions cannot be continued, because one of them never ends.
+pub(super) fn check_last_bound(table: &Parent, now: DateTime<Utc>) -> Option<Finding> {
+    let endless = table.partitions.iter().find(|partition| {
+        partition
+            .range()
+            .is_some_and(|range| !range.ends_by(now + MAX_TIME_AHEAD))
+    })?;
+    Some(Finding::refusal(
+        format!(
+            "the partition {} has no upper bound within the next ten years, so no daily partition \
+             could follow it, and its rows would not expire",
+            endless.name
+        ),
+        "In one transaction, detach that partition, and attach it with an upper bound in the near \
+         future",
+    ))
+}
+
+/// Refuses to replace a present or former UUIDv7 inbox. Its triggers and partitions have the names
+/// that the new inbox needs.
+pub(super) fn check_uuidv7_inbox(table: &Parent) -> Option<Finding> {
+    let is_ours = table.is_managed() || table.objects.is_some();
+    (is_ours && table.partition_by() == Some(PartitionBy::MessageId)).then(|| {
+        Finding::refusal(
+            "the table is or was a UUIDv7 inbox, and cannot be partitioned in another way",
+            format!("{WAY_BACK}. Then adopt that table"),
+        )
+    })
+}
+
+/// Refuses a table whose own partitions have names that the inbox's partitions will need.
+pub(super) fn check_partition_names(inbox: &Inbox, source: &Source) -> Option<Finding> {
+    let names = inbox.object_names();
+    let taken = source
+        .leaves
+        .iter()
+        .find(|leaf| names.is_partition(&leaf.name))?;
+    Some(Finding::refusal(
+        format!(
+            "the table's partition {} is named like those that inboxd will create",
+            taken.name
+        ),
+        "Choose another --partition-schema",
     ))
 }

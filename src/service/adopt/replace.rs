@@ -44,12 +44,13 @@ pub(super) async fn plan(
 
     let settings = new_inbox_settings(adoption, table, &source);
     let mut inbox = describe_new_inbox(adoption, table, &source, key, &settings);
-    if let Some(refusal) = check_ids(session, &inbox).await? {
-        report.add([refusal]);
-        return Ok(AdoptionPlan::without_steps(report, &source));
-    }
     let other_planned_inboxes = &[];
     schemas::choose(session, &mut inbox, &settings, other_planned_inboxes).await?;
+    report.add(check_ids(session, &inbox).await?);
+    report.add(refusals::check_partition_names(&inbox, &source));
+    if report.readiness == Readiness::Refused {
+        return Ok(AdoptionPlan::without_steps(report, &source));
+    }
 
     let server = catalog::server_state(session).await?;
     require_usable_policy(session, &inbox).await?;
@@ -89,7 +90,9 @@ pub(super) async fn plan(
 /// The findings that stand in the way of replacing the table, whatever its key is.
 fn check_table(adoption: &Adoption, table: &Parent, source: &Source) -> Vec<Finding> {
     // The other findings would be about Citus's own triggers, or about those of a former inbox.
-    if let Some(refusal) = refusals::check_citus(table) {
+    if let Some(refusal) =
+        refusals::check_citus(table).or_else(|| refusals::check_uuidv7_inbox(table))
+    {
         return vec![refusal];
     }
     let partition_by = adoption.settings.partition_by.unwrap_or_default();

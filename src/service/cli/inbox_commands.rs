@@ -341,10 +341,6 @@ async fn adopt_and_run(context: &Context, options: &Adopt) -> Result<Output> {
 }
 
 async fn unmanage(context: &Context) -> Result<Output> {
-    let inbox = unmanage::unmanage(context).await?;
-    let text = format!(
-        "inboxd no longer manages {inbox}. If your configuration file or environment variables \
-         name this table, remove those settings."
-    );
-    Output::new(&json!({ "inbox": inbox }), text)
+    let unmanaged = unmanage::unmanage(context).await?;
+    Output::new(&unmanaged, texts::unmanaged(&unmanaged))
 }

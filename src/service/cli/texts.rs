@@ -8,7 +8,10 @@ use tabwriter::TabWriter;
 use super::embedded::Embedded;
 use crate::clock;
 use crate::service::{
-    commands::{hold::Hold, init::Setup, policy::InboxPolicy, preview::PlannedStep},
+    adopt::WAY_BACK,
+    commands::{
+        hold::Hold, init::Setup, policy::InboxPolicy, preview::PlannedStep, unmanage::Unmanaged,
+    },
     format::{self, date, list, rounded, time},
     health::{InboxView, Problem, Snapshot, Status},
     inbox::{Day, Inbox, PartitionBy, QualifiedName},
@@ -192,6 +195,24 @@ pub(super) fn hold(hold: &Hold, day: Day) -> String {
         "{kept} If one of the held messages is delivered again, its row still moves to \
          today's partition, which the hold does not cover."
     )
+}
+
+/// Formats the confirmation of `inboxd unmanage`.
+pub(super) fn unmanaged(unmanaged: &Unmanaged) -> String {
+    let mut text = format!(
+        "inboxd no longer manages {}. If your configuration file or environment variables name \
+         this table, remove those settings.",
+        unmanaged.inbox
+    );
+    if let Some(from) = unmanaged.inserts_fail_from {
+        text += &format!(
+            "\nWARNING Inserts will fail from {}, when the partitions are used up.\n  \
+             Before then, create further partitions yourself, or adopt the table again. \
+             {WAY_BACK}.",
+            time(from)
+        );
+    }
+    text
 }
 
 fn step_line(record: &StepRecord) -> String {

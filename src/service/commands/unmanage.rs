@@ -1,5 +1,8 @@
-//! `inboxd unmanage`: stops maintaining an inbox. The guard trigger stays, so duplicates are still
-//! refused. Once the existing partitions run out, the last one takes all new messages.
+//! `inboxd unmanage`: stops maintaining an inbox. Duplicates are still refused. Once the partitions
+//! are used up, the last one takes all new messages, except that a UUIDv7 inbox rejects them.
+
+use chrono::{DateTime, Utc};
+use serde::Serialize;
 
 use crate::service::{
     error::{Error, Result},
@@ -13,9 +16,17 @@ use crate::service::{
     run::Context,
 };
 
-/// Removes inboxd's comments and its record of the inbox, even if the table is gone. Returns the
-/// name of the inbox. Fails while a partition is on hold.
-pub(crate) async fn unmanage(context: &Context) -> Result<QualifiedName> {
+/// A table that inboxd no longer manages.
+#[derive(Serialize)]
+pub(crate) struct Unmanaged {
+    pub(crate) inbox: QualifiedName,
+    /// `None` if inserts continue to work without maintenance.
+    pub(crate) inserts_fail_from: Option<DateTime<Utc>>,
+}
+
+/// Removes inboxd's comments and its record of the inbox, even if the table is gone. Fails while a
+/// partition is on hold.
+pub(crate) async fn unmanage(context: &Context) -> Result<Unmanaged> {
     let mut session = context.database.connect().await?;
     run_lock::acquire(&mut session).await?;
     let observation = context.observe(&mut session).await?;
@@ -27,9 +38,13 @@ pub(crate) async fn unmanage(context: &Context) -> Result<QualifiedName> {
         && !is_marked_as_managed(&mut session, name).await?
     {
         store::write(&mut session, unregister_sql(context, name)).await?;
-        return Ok(name.clone());
+        return Ok(Unmanaged {
+            inbox: name.clone(),
+            inserts_fail_from: None,
+        });
     }
 
+    let now = observation.now;
     let inbox = observation.only_inbox(&context.scope)?;
     if let Some(held) = inbox
         .partitions
@@ -45,7 +60,12 @@ pub(crate) async fn unmanage(context: &Context) -> Result<QualifiedName> {
     let mut statements = remove_comments_sql(&inbox);
     statements.extend(unregister_sql(context, inbox.name()));
     session.execute_as(&inbox.parent.owner, statements).await?;
-    Ok(inbox.name().clone())
+    Ok(Unmanaged {
+        inbox: inbox.name().clone(),
+        inserts_fail_from: inbox
+            .runway_end(now)
+            .filter(|end| !inbox.accepts_messages(*end)),
+    })
 }
 
 async fn is_marked_as_managed(session: &mut Session, name: &QualifiedName) -> Result<bool> {

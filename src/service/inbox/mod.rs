@@ -42,7 +42,7 @@ pub(crate) use self::{
     object_names::ObjectNames,
     partition::{DetachedBy, Partition, PartitionRow, Stage},
     policy::{InvalidSetting, OnExpiry, PartitionBy, Policy},
-    range::{Bound, Range, first_uuid},
+    range::{Bound, Range, first_uuid, time_of_uuid},
     safeguards::Safeguards,
     settings::{Scope, Settings},
     stored_policy::{Loosening, StoredPolicy},

@@ -21,6 +21,15 @@ impl ObjectNames {
         self.prefix.with_suffix("adopted")
     }
 
+    /// Whether this is the name of a daily partition or of the adopted table.
+    pub(crate) fn is_partition(&self, table: &QualifiedName) -> bool {
+        let suffix = table.name.strip_prefix(&format!("{}_", self.prefix.name));
+        match suffix.and_then(|suffix| suffix.replace('_', "-").parse().ok()) {
+            Some(day) => *table == self.partition(day),
+            None => *table == self.adopted(),
+        }
+    }
+
     /// The sequence with the latest day that any transaction has inserted into.
     pub(crate) fn sequence(&self) -> QualifiedName {
         self.prefix.with_suffix("latest")

@@ -10,6 +10,9 @@ use super::Day;
 /// The first 48 of a UUIDv7's 128 bits are the Unix time in milliseconds.
 const BITS_AFTER_TIME: u32 = 80;
 
+/// The highest value that the remaining bits of a UUIDv7 can have.
+const HIGHEST_AFTER_TIME: u128 = 0x7fff_bfff_ffff_ffff_ffff;
+
 /// The lower or upper bound of a partition: `MINVALUE`, a point in time, or `MAXVALUE`.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Deserialize, Serialize)]
 #[serde(try_from = "String", into = "String")]
@@ -40,13 +43,22 @@ impl Bound {
         }
     }
 
+    /// The time for which a UUID stands as a bound. Some tools end a partition with the highest id
+    /// of a millisecond, which stands for the start of the next one.
+    fn of_uuid(id: Uuid) -> Option<Self> {
+        let is_highest = id.as_u128() % (1 << BITS_AFTER_TIME) >= HIGHEST_AFTER_TIME;
+        Some(Self::At(
+            time_of_uuid(id)? + TimeDelta::milliseconds(is_highest.into()),
+        ))
+    }
+
     /// Parses one value of a partition bound: a date, a UUIDv7, `MINVALUE` or `MAXVALUE`.
     fn parse(text: &str) -> Option<Self> {
-        match text.trim_matches('\'') {
+        match text {
             "MINVALUE" | "-infinity" => Some(Self::Min),
             "MAXVALUE" | "infinity" => Some(Self::Max),
             value => match Uuid::try_parse(value) {
-                Ok(id) => time_of_uuid(id).map(Self::At),
+                Ok(id) => Self::of_uuid(id),
                 Err(_) => {
                     let day: Day = value.parse().ok()?;
                     Some(Self::At(day.start()))
@@ -123,8 +135,7 @@ impl Range {
 
     /// Parses the output of `pg_get_expr(relpartbound, oid)`. `None` for a default partition.
     pub(crate) fn parse(bound: &str) -> Option<Self> {
-        let inner = bound.strip_prefix("FOR VALUES FROM (")?.strip_suffix(')')?;
-        let (from, to) = inner.split_once(") TO (")?;
+        let (from, to) = bound_values(bound)?;
         Some(Self {
             from: Bound::parse(from)?,
             to: Bound::parse(to)?,
@@ -138,6 +149,13 @@ impl From<Day> for Range {
     }
 }
 
+/// The lower and the upper value in the output of `pg_get_expr(relpartbound, oid)`, without quotes.
+pub(super) fn bound_values(bound: &str) -> Option<(&str, &str)> {
+    let inner = bound.strip_prefix("FOR VALUES FROM (")?.strip_suffix(')')?;
+    let (from, to) = inner.split_once(") TO (")?;
+    Some((from.trim_matches('\''), to.trim_matches('\'')))
+}
+
 /// The lowest UUIDv7 for a point in time. A time before 1970 counts as 1970.
 pub(crate) fn first_uuid(instant: DateTime<Utc>) -> Uuid {
     let milliseconds = u128::try_from(instant.timestamp_millis()).unwrap_or(0);
@@ -145,7 +163,7 @@ pub(crate) fn first_uuid(instant: DateTime<Utc>) -> Uuid {
 }
 
 /// The time in the first 48 bits of a UUIDv7. `None` if it is out of range.
-fn time_of_uuid(id: Uuid) -> Option<DateTime<Utc>> {
+pub(crate) fn time_of_uuid(id: Uuid) -> Option<DateTime<Utc>> {
     let milliseconds = i64::try_from(id.as_u128() >> BITS_AFTER_TIME).ok()?;
     DateTime::from_timestamp_millis(milliseconds)
 }

@@ -85,8 +85,9 @@ impl Undo {
     /// Returns the refusals, and what the undo will cost. It changes nothing.
     pub(crate) async fn assess(&self, session: &mut Session) -> Result<Report> {
         let table = catalog::table(session, &self.name).await?;
+        let source = Source::read(session, &table).await?;
         let mut report = Report::default();
-        report.add(refusals::check_can_be_undone(&table));
+        report.add(refusals::check_can_be_undone(&table, &source));
         // A table without a guard has no partitions, so the checks below do not apply to it.
         if !table.is_guarded() || !report.is_ready() {
             return Ok(report);
@@ -98,7 +99,6 @@ impl Undo {
 
         let standby_note = standby::note(&observation.server);
         let inbox = observation.only_inbox(&self.context.scope)?;
-        let source = Source::read(session, &inbox.parent).await?;
         report.add(refusals::check_surroundings(session, &inbox, &source).await?);
 
         let Some(target) = pin::likely_target(session, &inbox).await? else {

@@ -27,18 +27,18 @@ struct PartitionDependent {
 
 /// Refuses a UUIDv7 inbox, an inbox that inboxd does not manage, and a table whose owner is not
 /// available. An ordinary table passes, because an interrupted adoption can be undone too.
-pub(super) fn check_can_be_undone(table: &Parent) -> Option<Finding> {
+pub(super) fn check_can_be_undone(table: &Parent, source: &Source) -> Option<Finding> {
     match table.partition_by() {
-        Some(PartitionBy::MessageId) => Some(Finding::refusal(
-            "the inbox is partitioned by UUIDv7 ids, so it still has its primary key and needs no \
-             undo",
-            "To stop inboxd from maintaining the table, run `inboxd unmanage`",
+        Some(PartitionBy::MessageId) if source.progress.is_none() => Some(Finding::refusal(
+            "the table is partitioned by UUIDv7 ids, and cannot be converted back while it is in \
+             use",
+            refusals::WAY_BACK,
         )),
         Some(PartitionBy::InboxDay) if !table.is_managed() => Some(Finding::refusal(
             "inboxd does not manage this table",
             "Run `inboxd adopt` for this table first",
         )),
-        Some(PartitionBy::InboxDay) | None => refusals::check_owner(table),
+        Some(_) | None => refusals::check_owner(table),
     }
 }
 

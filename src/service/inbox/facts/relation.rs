@@ -2,9 +2,12 @@
 
 use chrono::{DateTime, Utc};
 use serde::Deserialize;
+use uuid::Uuid;
 
 use super::Trigger;
-use crate::service::inbox::{Bound, Identifier, PartitionMarker, QualifiedName, Range, marker};
+use crate::service::inbox::{
+    Bound, Identifier, PartitionMarker, QualifiedName, Range, marker, range::bound_values,
+};
 
 #[derive(Debug, Clone, Default, Deserialize)]
 pub(crate) struct Relation {
@@ -50,6 +53,18 @@ impl Relation {
     /// The range of a partition. `None` for a default partition, and for any other relation.
     pub(crate) fn range(&self) -> Option<Range> {
         Range::parse(self.bound.as_ref()?)
+    }
+
+    /// The partition's lower bound, if that is a UUID which stands for `instant`.
+    pub(crate) fn lower_uuid_at(&self, instant: DateTime<Utc>) -> Option<Uuid> {
+        let (from, _) = bound_values(self.bound.as_ref()?)?;
+        (self.range()?.from == Bound::At(instant)).then_some(from.parse().ok()?)
+    }
+
+    /// The partition's upper bound, if that is a UUID which stands for `instant`.
+    pub(crate) fn upper_uuid_at(&self, instant: DateTime<Utc>) -> Option<Uuid> {
+        let (_, to) = bound_values(self.bound.as_ref()?)?;
+        (self.range()?.to == Bound::At(instant)).then_some(to.parse().ok()?)
     }
 
     /// Whether this is the user's original table, which `inboxd adopt` attached from `MINVALUE`.

@@ -136,11 +136,11 @@ pub(crate) fn within_sql(range: Range, inbox: &Inbox) -> Sql {
     let column = &inbox.parent.range_column;
     let mut within = vec![sql!("{column} is not null", column)];
     if let Bound::At(_) = range.from {
-        let from = bound_sql(range.from, inbox.partition_by);
+        let from = lower_bound_sql(range, inbox);
         within.push(sql!("{column} >= {from}", column, from));
     }
     if let Bound::At(_) = range.to {
-        let to = bound_sql(range.to, inbox.partition_by);
+        let to = upper_bound_sql(range, inbox);
         within.push(sql!("{column} < {to}", column, to));
     }
     Sql::join(within, " and ")
@@ -151,9 +151,28 @@ pub(crate) fn attach_sql(target: &Target, inbox: &Inbox) -> Sql {
         "alter table {inbox} attach partition {partition}\n  for values from ({from}) to ({to})",
         inbox = inbox.name(),
         partition = target.partition,
-        from = bound_sql(target.range.from, inbox.partition_by),
-        to = bound_sql(target.range.to, inbox.partition_by)
+        from = lower_bound_sql(target.range, inbox),
+        to = upper_bound_sql(target.range, inbox)
     )
+}
+
+/// A partition begins exactly where its neighbour ends. Many UUIDs stand for the same time, and a
+/// partition that another tool has created may use any of them.
+fn lower_bound_sql(range: Range, inbox: &Inbox) -> Sql {
+    let end_of = |neighbour: &Relation| neighbour.upper_uuid_at(range.from.instant()?);
+    match inbox.parent.partitions.iter().filter_map(end_of).max() {
+        Some(id) => id.to_sql(),
+        None => bound_sql(range.from, inbox.partition_by),
+    }
+}
+
+/// A partition ends exactly where its neighbour begins.
+fn upper_bound_sql(range: Range, inbox: &Inbox) -> Sql {
+    let start_of = |neighbour: &Relation| neighbour.lower_uuid_at(range.to.instant()?);
+    match inbox.parent.partitions.iter().filter_map(start_of).min() {
+        Some(id) => id.to_sql(),
+        None => bound_sql(range.to, inbox.partition_by),
+    }
 }
 
 /// Formats a bound as a value of the column by which the inbox is partitioned.
