@@ -124,12 +124,13 @@ pub(crate) fn discover(
         if is_replaced(&table, &ordinary_tables) || found.has_id(stored.id) {
             stored.id = Uuid::new_v4();
         }
+        let is_recorded = remembered.inboxes.iter().any(|copy| copy.id == stored.id);
         // The policies that are left after the loop belong to inboxes whose table is missing.
         remembered.inboxes.retain(|copy| copy.id != stored.id);
         let rows = remembered.partitions.remove(&stored.id).unwrap_or_default();
         let doubled = remembered.doubled.remove(&stored.id).unwrap_or_default();
         let configured = Safeguards::of_settings(&scope.settings_for(&name));
-        match assemble_inbox(table, stored, configured, &detached, rows, now) {
+        match assemble_inbox(table, stored, configured, &detached, rows, is_recorded, now) {
             Ok(inbox) => found.inboxes.push(Inbox { doubled, ..inbox }),
             Err(defect) => found.unusable_tables.push(UnusableTable { name, defect }),
         }
@@ -217,13 +218,14 @@ fn without_new_access(mut copy: StoredPolicy, table: &Parent) -> StoredPolicy {
 }
 
 /// Combines the facts about a table with its policy, and with the partitions that earlier runs have
-/// seen.
+/// seen. `is_recorded` says whether the schema `inboxd` knows the inbox.
 fn assemble_inbox(
     table: Parent,
     mut stored: StoredPolicy,
     configured: Safeguards,
     detached: &[Relation],
     rows: Vec<PartitionRow>,
+    is_recorded: bool,
     now: DateTime<Utc>,
 ) -> Result<Inbox, Defect> {
     let any_partitioning = None;
@@ -259,7 +261,7 @@ fn assemble_inbox(
         key,
         stored,
     };
-    if inbox.partitions.is_empty() {
+    if has_unrecorded_loss(&inbox, is_recorded) {
         inbox.partitions.extend(unrecorded_loss(&inbox, now));
     }
     // This comes first, because a loss is harmless only once its retention has ended.
@@ -268,27 +270,44 @@ fn assemble_inbox(
     Ok(inbox)
 }
 
-/// Stands for all partitions of an inbox that has neither a partition nor the record of one, as
-/// after both of our schemas were dropped. Only a UUIDv7 inbox is ever empty without a loss.
-fn unrecorded_loss(inbox: &Inbox, now: DateTime<Utc>) -> Option<Partition> {
+/// Whether partitions have vanished together with their records, as when both of our schemas were
+/// dropped, or a dump of the parent alone was restored.
+fn has_unrecorded_loss(inbox: &Inbox, is_recorded: bool) -> bool {
     let table = &inbox.parent;
+    let is_empty = inbox.partitions.is_empty() && table.partitions.is_empty();
+    if table.is_guarded() {
+        return is_empty;
+    }
+    // Adopted partitions outlive our schema, but their triggers do not.
+    let lacks_triggers = table.takes_triggers() && table.objects.is_none();
+    // An adoption leaves both states to its first run, but it records the inbox.
+    !is_recorded && (is_empty || lacks_triggers)
+}
+
+/// Stands for the partitions from the newest remaining one up to today. `None` if today's remains.
+fn unrecorded_loss(inbox: &Inbox, now: DateTime<Utc>) -> Option<Partition> {
     let range = Range {
-        from: Bound::Min,
+        from: inbox
+            .partitions
+            .last()
+            .map_or(Bound::Min, |newest| newest.range.to),
         to: Bound::At(Day::containing(now).end()),
     };
     let all_names = inbox.object_names().prefix.with_suffix("*");
-    (table.is_guarded() && table.partitions.is_empty()).then(|| Partition::gone(all_names, range))
+    (range.from < range.to).then(|| Partition::gone(all_names, range))
 }
 
 /// Forgets each dropped or abandoned partition, unless it held messages that have not expired yet.
 fn forget_harmless_losses(inbox: &mut Inbox, now: DateTime<Utc>) {
-    // The list is taken out for a moment, because `is_lost` borrows the whole inbox.
-    let mut partitions = std::mem::take(&mut inbox.partitions);
-    partitions.retain(|partition| {
+    for partition in std::mem::take(&mut inbox.partitions) {
         let is_missing = partition.stage == Stage::Gone || partition.is_detached_and_unmarked();
-        !is_missing || inbox.is_lost(partition, now)
-    });
-    inbox.partitions = partitions;
+        if !is_missing || inbox.is_lost(&partition, now) {
+            inbox.partitions.push(partition);
+        } else if !inbox.parent.is_guarded() && partition.range.ends_by(now) {
+            // A longer retention must not bring it back, because its duplicates would pass.
+            inbox.stored.removed_until = inbox.stored.removed_until.max(partition.range.to);
+        }
+    }
 }
 
 #[cfg(test)]
@@ -423,12 +442,42 @@ mod tests {
     }
 
     #[test]
-    fn a_guarded_inbox_without_any_partition_or_record_has_lost_its_messages() {
-        for (mut facts, losses) in [(Facts::guarded(), 1), (Facts::by_message_id(), 0)] {
-            facts.rows.clear();
-            assert_eq!(facts.inbox().lost(facts.conditions.now).count(), 0);
-            facts.table.partitions.clear();
-            assert_eq!(facts.inbox().lost(facts.conditions.now).count(), losses);
+    fn an_inbox_without_partitions_or_records_has_lost_its_messages_unless_it_was_just_adopted() {
+        let lost =
+            |facts: &Facts| brief(facts.inbox().lost(at(22, 12)).map(|lost| &lost.name.name));
+        let drop_our_schemas = |facts: &mut Facts, adopted_partitions| {
+            facts.table.partitions.truncate(adopted_partitions);
+            facts.table.objects = None;
+            facts.copy = None;
+        };
+        cases! {
+            given facts = Facts::guarded().with(|facts| facts.rows.clear());
+            check lost(&facts);
+
+            unchanged() => "";
+            facts.table.partitions.clear() => "inbox_*";
+        }
+        cases! {
+            given facts = Facts::by_message_id().with(|facts| facts.rows.clear());
+            check lost(&facts);
+
+            facts.copy = None => "";
+            facts.table.partitions.clear() => "";
+            drop_our_schemas(&mut facts, 0) => "inbox_*";
+            drop_our_schemas(&mut facts, 2) => "inbox_*";
+            drop_our_schemas(&mut facts, 5) => "";
+        }
+    }
+
+    #[test]
+    fn an_expired_uuidv7_partition_that_somebody_has_dropped_counts_as_removed() {
+        cases! {
+            given facts = Facts::by_message_id();
+            check facts.inbox().stored.removed_until;
+
+            facts.drop_partition(18) => Bound::At(at(19, 0));
+            facts.drop_partition(20) => Bound::Min;
+            facts.drop_partition(23) => Bound::Min;
         }
     }
 

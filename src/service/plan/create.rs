@@ -13,8 +13,7 @@ pub(super) fn create(inbox: &Inbox, conditions: Conditions) -> Vec<Step> {
     let taken: Vec<Range> = inbox
         .partitions
         .iter()
-        .filter(|partition| keeps_its_range(partition, inbox, conditions))
-        .map(|partition| partition.range)
+        .filter_map(|partition| occupied_range(partition, inbox, conditions))
         .collect();
 
     let mut steps = Vec::new();
@@ -66,16 +65,22 @@ fn needed_range(inbox: &Inbox, now: DateTime<Utc>) -> Range {
     }
 }
 
-/// Whether this partition occupies its range, so that no new one may be created there.
-fn keeps_its_range(partition: &Partition, inbox: &Inbox, conditions: Conditions) -> bool {
+/// The part of a partition's range in which no new partition may be created.
+fn occupied_range(partition: &Partition, inbox: &Inbox, conditions: Conditions) -> Option<Range> {
+    let range = partition.range;
     match partition.stage {
-        Stage::Attached | Stage::Detaching(_) => true,
+        Stage::Attached | Stage::Detaching(_) => Some(range),
         Stage::Detached(_) => {
-            partition.is_detached_and_unmarked()
-                || reason_to_attach(partition, inbox, conditions).is_some()
+            let may_return = partition.is_detached_and_unmarked()
+                || reason_to_attach(partition, inbox, conditions).is_some();
+            may_return.then_some(range)
         }
-        // Do not recreate a dropped past partition: an empty one would hide the loss of its rows.
-        Stage::Gone => partition.range.ends_by(inbox.insert_time(conditions.now)),
+        // The past days of a dropped partition are not created again: their duplicates would pass.
+        Stage::Gone => {
+            let today = Day::containing(inbox.insert_time(conditions.now));
+            let to = range.to.min(Bound::At(today.start()));
+            (range.from < to).then_some(Range { to, ..range })
+        }
     }
 }
 
@@ -147,6 +152,8 @@ mod tests {
             check brief(created(&facts));
 
             unchanged() => "create 16, create 17";
+            { facts.table.partitions.clear(); facts.rows.clear(); facts.copy = None }
+                => "create 22, create 23, create 24";
             facts.drop_partition(20) => "create 16, create 17";
             facts.change_policy(|stored| stored.removed_until = Bound::At(at(17, 0)))
                 => "create 17";

@@ -8,7 +8,7 @@ use chrono::{DateTime, Utc};
 use super::{
     Audit, Event, EventKind, Session, catalog,
     ddl::{comments, keep_while},
-    store::{self, inboxes},
+    store::{self, inboxes, partitions},
 };
 use crate::service::{
     error::{Error, Result},
@@ -49,8 +49,10 @@ pub(crate) async fn change(
     let event = Event::new(EventKind::Policy, Some(inbox.name()), text).by(audit);
     let mut statements = comments::store_policy_sql(&changed);
     statements.extend(keep_while::compile_sql(&changed, settings.condition()));
-    let records = [inboxes::save_sql(&changed.stored), event.insert_sql()];
-    statements.extend(records.map(store::unless_disk_is_full_sql));
+    let mut records = vec![inboxes::save_sql(&changed.stored), event.insert_sql()];
+    // Once the inbox is recorded, a loss that is not would look like a new adoption.
+    records.extend(partitions::save_total_loss_sql(inbox));
+    statements.extend(records.into_iter().map(store::unless_disk_is_full_sql));
     session.execute_as(&inbox.parent.owner, statements).await?;
     Ok(Some(description))
 }

@@ -58,12 +58,10 @@ pub(crate) fn save_sql(inbox: &Inbox, conditions: Conditions, since_last_run: Du
     )
 }
 
-/// Records the loss of all partitions, for which there is no row if our schemas were dropped.
-/// `None` unless one lost partition is all that the inbox has.
+/// Records the loss of the newest partitions, for which there is no row if our schemas were
+/// dropped. `None` unless the inbox's last partition is gone.
 pub(crate) fn save_total_loss_sql(inbox: &Inbox) -> Option<Sql> {
-    let [lost] = &inbox.partitions[..] else {
-        return None;
-    };
+    let lost = inbox.partitions.last()?;
     (lost.stage == Stage::Gone).then(|| {
         sql!(
             "insert into inboxd.partitions (inbox, name, table_oid, range, is_removing)
