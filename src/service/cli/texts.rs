@@ -236,6 +236,9 @@ pub(super) fn status(snapshot: &Snapshot, terminal_width: Option<usize>) -> Stri
         text = snapshot.inboxes.iter().map(status_list_item).collect();
     }
     for inbox in &snapshot.inboxes {
+        if let Some(accepted) = inbox.accepted_ids_text() {
+            text += &format!("{} {accepted}.\n", inbox.name);
+        }
         if let Some(progress) = inbox.filter_progress {
             text += &format!("{}: {progress}.\n", inbox.name);
         }
@@ -331,6 +334,9 @@ fn policy_section(shown: &InboxPolicy) -> String {
     };
     for (name, value) in policy_rows(shown) {
         text += &format!("  {name:SETTING_WIDTH$}{value}\n");
+    }
+    if let Some(effect) = &shown.accepted_ids {
+        text += &format!("{effect}\n");
     }
     for warning in shown.warnings() {
         text += &format!("WARNING {}\n", warning.replace('\n', "\n  "));

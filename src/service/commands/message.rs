@@ -7,7 +7,7 @@ use uuid::Uuid;
 use crate::service::{
     error::{Error, ErrorKind, Result},
     format,
-    inbox::{Inbox, QualifiedName},
+    inbox::{Inbox, QualifiedName, time_of_uuid},
     postgres::{
         Event, EventKind, Session,
         messages::{self, Deletion, Message},
@@ -65,10 +65,11 @@ async fn search_inboxes(
 
     let mut found = Vec::new();
     let mut mismatches = Vec::new();
+    let mut rejections = Vec::new();
     for inbox in inboxes {
         match search_inbox(session, &inbox, key).await? {
             Search::Found(message) => found.push((inbox, message)),
-            Search::NotFound => {}
+            Search::NotFound => rejections.extend(explain_rejection(&inbox, key)),
             Search::KeyMismatch => mismatches.push(explain_mismatch(&inbox, key)),
         }
     }
@@ -77,10 +78,32 @@ async fn search_inboxes(
     if fits_no_key {
         return Err(Error::invalid(format::list(&mismatches)));
     }
-    if found.is_empty() {
+    if !found.is_empty() {
+        return Ok(found);
+    }
+    if rejections.is_empty() {
         return Err(unknown_message_error());
     }
-    Ok(found)
+    Err(Error::not_found(format!(
+        "no message with this key was found. {} See docs/uuidv7.md",
+        rejections.join(" ")
+    )))
+}
+
+/// Says that a UUIDv7 inbox has no partition for this key. `None` if the inbox would accept it.
+fn explain_rejection(inbox: &Inbox, values: &[String]) -> Option<String> {
+    let id_column = inbox.parent.range_column.as_ref()?;
+    let mut pairs = inbox.key.columns.iter().zip(values);
+    let (_, id) = pairs.find(|(column, _)| column.name == *id_column)?;
+    let generated_at = time_of_uuid(id.parse().ok()?)?;
+
+    (!inbox.accepts_messages(generated_at)).then(|| {
+        format!(
+            "Its insert into {} would fail, because no partition covers the time in its id, {}.",
+            inbox.name(),
+            format::timestamp(generated_at)
+        )
+    })
 }
 
 /// Says why the values cannot be a key of this inbox. It quotes none, as one may be a misplaced

@@ -1,12 +1,16 @@
 //! `inboxd policy` and `PATCH /v1/inboxes/{name}/policy`: show or change the stored policy.
 
+use std::cmp::Ordering;
+
+use chrono::{DateTime, Utc};
 use serde::Serialize;
 
 use crate::clock;
 use crate::service::{
     error::{Error, Result},
     format,
-    inbox::{Inbox, InvalidSetting, PartitionBy, Policy, QualifiedName, Settings},
+    inbox::{Inbox, InvalidSetting, Partition, PartitionBy, Policy, QualifiedName, Settings},
+    plan::{Action, Conditions, plan},
     postgres::{Session, change_policy},
     run::Context,
 };
@@ -20,6 +24,8 @@ pub(crate) struct InboxPolicy {
     pub(crate) policy: Policy,
     /// What the command has changed. `None` if it has changed nothing.
     pub(crate) change: Option<String>,
+    /// What a new retention period means for the ids that a UUIDv7 inbox accepts.
+    pub(crate) accepted_ids: Option<String>,
     /// Whether the command lets more data go.
     #[serde(skip)]
     pub(crate) is_loosened: bool,
@@ -40,6 +46,7 @@ impl InboxPolicy {
             is_loosened: false,
             policy,
             change: None,
+            accepted_ids: None,
         }
     }
 
@@ -151,11 +158,53 @@ async fn change_inbox(
     settings: &Settings,
 ) -> Result<InboxPolicy> {
     let change = change_policy::change(session, inbox, settings, &context.audit).await?;
-    let changed = change_policy::preview(inbox, settings, clock::now());
+    let now = clock::now();
+    let changed = change_policy::preview(inbox, settings, now);
     let has_restarted_delay = changed.stored.loosening != inbox.stored.loosening;
     Ok(InboxPolicy {
         is_loosened: has_restarted_delay && !changed.safeguards_given_up().is_empty(),
         change,
+        accepted_ids: effect_on_accepted_ids(inbox, &changed, now),
         ..InboxPolicy::new(context, &changed)
     })
+}
+
+/// Says whether a new retention period moves the time from which a UUIDv7 inbox accepts ids.
+fn effect_on_accepted_ids(old: &Inbox, new: &Inbox, now: DateTime<Utc>) -> Option<String> {
+    let before = old.accepts_ids_from(now)?;
+    let after = with_due_partitions(new.clone(), now).accepts_ids_from(now)?;
+
+    match new.policy().retention.cmp(&old.policy().retention) {
+        Ordering::Equal => None,
+        Ordering::Less => Some(
+            "The time from which the inbox accepts ids moves forward when the expired partitions \
+             are removed. Inserts of older ids then fail."
+                .into(),
+        ),
+        Ordering::Greater if after < before => Some(format!(
+            "After the next maintenance run, the inbox accepts ids from {} instead of {}.",
+            format::time(after),
+            format::time(before)
+        )),
+        Ordering::Greater if before == DateTime::UNIX_EPOCH => None,
+        Ordering::Greater => Some(format!(
+            "The inbox still accepts ids only from {}. A longer retention period does not bring \
+             a removed partition back. For older messages, see \"Processing an old backlog\" in \
+             docs/uuidv7.md.",
+            format::time(before)
+        )),
+    }
+}
+
+/// Adds the partitions that the next run creates or attaches.
+fn with_due_partitions(mut inbox: Inbox, now: DateTime<Utc>) -> Inbox {
+    for step in plan(&inbox, Conditions::at(now)) {
+        if let Action::Create(target) | Action::Attach(target) = step.action {
+            inbox
+                .partitions
+                .push(Partition::new(target.partition, target.range));
+        }
+    }
+    inbox.partitions.sort_by_key(|partition| partition.range);
+    inbox
 }

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use chrono::{DateTime, Utc};
 use serde::Serialize;
 use strum::VariantArray;
 use utoipa::ToSchema;
@@ -55,6 +56,10 @@ pub(crate) struct InboxView {
     /// The number of seconds until the partitions that were created in advance are used up. `null`
     /// if the inbox cannot run out of partitions, or if the time is unknown.
     pub(crate) runway_seconds: Option<i64>,
+    /// The time from which a UUIDv7 inbox accepts ids without a gap. The insert of an older id can
+    /// fail. The start of 1970 if there is no such limit. `null` if the inbox is partitioned by
+    /// `inbox_day`, or has no partition for the current time.
+    pub(crate) accepts_ids_from: Option<DateTime<Utc>>,
     /// The size of all partitions and of the duplicate filter on disk, in bytes.
     pub(crate) bytes: Option<i64>,
     /// The number of dead rows in all partitions. Rollbacks and updates leave dead rows. So does a
@@ -144,6 +149,7 @@ impl InboxView {
                 .retention
                 .map(|retention| retention.as_secs() / SECONDS_PER_DAY),
             runway_seconds: inbox.runway_end(now).map(|end| (end - now).num_seconds()),
+            accepts_ids_from: inbox.accepts_ids_from(now),
             bytes: total_bytes(inbox, &attached, statistics),
             dead_rows: attached.iter().map(|partition| partition.dead_rows).sum(),
             vacuums: attached.iter().map(|partition| partition.vacuums).sum(),
@@ -225,6 +231,15 @@ impl InboxView {
             Some(retention) => format::duration(retention),
             None => "unknown".to_owned(),
         }
+    }
+
+    /// Says which ids a UUIDv7 inbox accepts, such as `accepts ids from Fri 25 Dec 00:00 UTC`.
+    pub(crate) fn accepted_ids_text(&self) -> Option<String> {
+        let from = self.accepts_ids_from?;
+        if from == DateTime::UNIX_EPOCH {
+            return Some("currently accepts ids of any age".into());
+        }
+        Some(format!("accepts ids from {}", format::time(from)))
     }
 
     /// Marks the new messages and the duplicates per minute as unknown, for this reason.

@@ -460,6 +460,26 @@ impl Inbox {
                 .any(|partition| partition.range.contains(self.insert_time(now)))
     }
 
+    /// The time from which a UUIDv7 inbox accepts all ids up to `now`. `None` for any other inbox,
+    /// and if the ids of `now` are rejected too.
+    pub(crate) fn accepts_ids_from(&self, now: DateTime<Utc>) -> Option<DateTime<Utc>> {
+        if self.partition_by != PartitionBy::MessageId {
+            return None;
+        }
+        if self.parent.default_partition().is_some() {
+            return Some(DateTime::UNIX_EPOCH);
+        }
+
+        let ranges: Vec<Range> = self.attached().map(|partition| partition.range).collect();
+        let mut from = ranges.iter().find(|range| range.contains(now))?.from;
+        for range in ranges.iter().rev() {
+            if range.to == from {
+                from = range.from;
+            }
+        }
+        Some(from.instant().unwrap_or(DateTime::UNIX_EPOCH))
+    }
+
     /// A time within the partition that a message inserted at `now` goes to.
     pub(crate) fn insert_time(&self, now: DateTime<Utc>) -> DateTime<Utc> {
         match &self.guard {
@@ -657,6 +677,21 @@ mod tests {
             facts.partition(20).triggers.clear() => Some("20");
             facts.function("note_change").checksum.clear() => Some("");
         }
+    }
+
+    #[test]
+    fn a_uuidv7_inbox_accepts_ids_from_the_end_of_its_last_gap() {
+        cases! {
+            given facts = Facts::by_message_id();
+            check facts.inbox().accepts_ids_from(facts.conditions.now);
+
+            unchanged() => Some(at(18, 0));
+            facts.drop_partition(20) => Some(at(21, 0));
+            facts.detach(21) => Some(at(22, 0));
+            facts.drop_partition(22) => None;
+            facts.drop_partition(23) => Some(at(18, 0));
+        }
+        assert_eq!(Facts::guarded().inbox().accepts_ids_from(at(22, 12)), None);
     }
 
     #[test]
