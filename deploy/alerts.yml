@@ -11,9 +11,9 @@ groups:
         labels: { severity: critical }
         annotations:
           summary: >-
-            {{ with $labels.database }}{{ . }}: {{ end }}Inserts into an inbox fail, or messages can
-            be lost or processed twice. Run `inboxd status` or open the web UI for the cause and the
-            remedy.
+            {{ with $labels.database }}{{ . }}: {{ end }}An inbox has used up its partitions, rejects
+            inserts, or can lose or repeat messages. Run `inboxd status` or open the web UI for the
+            cause and the remedy.
 
       # By default, partitions are created a week ahead, so this fires five days after that stops.
       - alert: InboxdRunwayShort

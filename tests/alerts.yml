@@ -29,7 +29,8 @@ tests:
           - exp_labels: { severity: critical }
             exp_annotations:
               summary: >-
-                Inserts into an inbox fail, or messages can be lost or processed twice.
+                An inbox has used up its partitions, rejects inserts,
+                or can lose or repeat messages.
                 Run `inboxd status` or open the web UI for the cause and the remedy.
       - alertname: InboxdRunwayShort
         eval_time: 16m
@@ -63,7 +64,8 @@ tests:
           - exp_labels: { severity: critical, database: b }
             exp_annotations:
               summary: >-
-                b: Inserts into an inbox fail, or messages can be lost or processed twice.
+                b: An inbox has used up its partitions, rejects inserts,
+                or can lose or repeat messages.
                 Run `inboxd status` or open the web UI for the cause and the remedy.
 
   - name: no service

@@ -301,3 +301,22 @@ fn a_filter_that_is_far_behind_is_reported_unless_another_problem_explains_it() 
         facts.conditions.now = at(24, 12) => "missing_partition";
     }
 }
+
+#[test]
+fn an_inbox_is_failing_once_its_last_open_partition_has_ended_unless_an_undo_has_pinned_it() {
+    let status = |facts: &Facts| {
+        let mut evidence = Evidence::default();
+        evidence.observation.now = facts.conditions.now;
+        evidence.observation.inboxes.push(facts.inbox());
+        Status::of(&judge(&evidence))
+    };
+    cases! {
+        given facts = Facts::guarded().with(|facts| facts.conditions.now = at(25, 0));
+        check status(&facts);
+
+        unchanged() => Status::Failing;
+        facts.conditions.now = at(24, 23) => Status::Warning;
+        facts.table.partitions.extend((25..=27).map(fixtures::partition)) => Status::Failing;
+        facts.change_guard(|state| state.is_pinned = true) => Status::Warning;
+    }
+}

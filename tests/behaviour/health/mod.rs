@@ -1,5 +1,6 @@
 //! The health status, its remedies, the history and the numbers.
 
+mod alarms;
 mod doubled;
 mod history;
 mod incidents;

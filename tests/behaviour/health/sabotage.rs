@@ -4,13 +4,14 @@
 //! The changes are in `sabotage/*.sql`, one in each paragraph. `{today}` and `{yesterday}` are
 //! partitions. A change whose remedy is not a command is followed by `-- undo:` and a statement.
 //! No remedy removes an object of the user. It must name the object if that is called `mine`.
+//! A change is also tried on a UUIDv7 inbox, unless it begins with `-- guard only`.
 
 use serde_json::Value;
 use sqlx::{AssertSqlSafe, ConnectOptions};
 
 use crate::support::{
     Database, Output, inboxd,
-    scenario::{Scenario, insert},
+    scenario::{GUARDED, Scenario, UUIDV7, insert_id, later_message_id},
 };
 
 /// Roles belong to the server, so each change begins with this.
@@ -26,7 +27,13 @@ struct Victim<'a> {
     acknowledged: String,
 }
 
-async fn original() -> Scenario {
+/// The insert of a message whose id is from the day of its first delivery.
+fn insert(number: u32) -> String {
+    let day_number = (number / 10).min(3);
+    insert_id(later_message_id(day_number - 1, number))
+}
+
+async fn original(mode: &str) -> Scenario {
     let scenario = Scenario::empty().await;
     let roles = "create role consumers; create role worker login in role consumers;
         create role other role app; grant create on schema public to other;
@@ -35,7 +42,7 @@ async fn original() -> Scenario {
         create function refuse() returns trigger language plpgsql as 'begin raise ''no''; end'";
     scenario.admin.execute(roles).await;
     scenario
-        .ok(&["init", "--consumer-roles=consumers", "--ahead=1"])
+        .ok(&["init", mode, "--consumer-roles=consumers", "--ahead=1"])
         .await;
     for day_number in 1..=3 {
         scenario.live_days((day_number > 1).into()).await;
@@ -47,13 +54,17 @@ async fn original() -> Scenario {
     scenario
 }
 
-fn changes(file: &str) -> Vec<String> {
+fn changes(file: &str, mode: &str) -> Vec<String> {
     let file = file
         .replace("{today}", "inbox_2027_03_03")
         .replace("{yesterday}", "inbox_2027_03_02")
         .replace("{filter}", "inbox_filter_3");
     // The first paragraph describes the file.
-    file.split("\n\n").skip(1).map(str::to_owned).collect()
+    file.split("\n\n")
+        .skip(1)
+        .filter(|change| mode == GUARDED || !change.starts_with("-- guard only"))
+        .map(str::to_owned)
+        .collect()
 }
 
 /// Runs statements in a new session, as `psql -c` does.
@@ -226,10 +237,12 @@ impl<'a> Victim<'a> {
 /// Tries all changes of a file, and reports all that went wrong.
 async fn try_all(
     file: &str,
+    mode: &str,
     at_least: usize,
     attempt: impl AsyncFn(&mut Victim, &str) -> Result<(), String>,
 ) {
-    let (scenario, changes, mut failures) = (original().await, changes(file), String::new());
+    let (scenario, changes, mut failures) =
+        (original(mode).await, changes(file, mode), String::new());
     assert!(changes.len() >= at_least, "{}", changes.len());
     for change in changes {
         if let Err(failure) = attempt(&mut Victim::new(&scenario).await, &change).await {
@@ -240,7 +253,10 @@ async fn try_all(
 }
 
 async fn try_harmful(file: &str) {
-    try_all(file, 13, async |victim, change| victim.suffer(change).await).await;
+    try_all(file, GUARDED, 13, async |victim, change| {
+        victim.suffer(change).await
+    })
+    .await;
 }
 
 #[tokio::test]
@@ -271,8 +287,26 @@ async fn harm_to_roles_and_settings_is_failing_until_it_is_remedied() {
 #[ignore = "slow"]
 async fn harmless_changes_raise_nothing() {
     let file = include_str!("sabotage/harmless.sql");
-    try_all(file, 15, async |victim, change| {
-        victim.tolerate(change).await
+    for mode in [GUARDED, UUIDV7] {
+        try_all(file, mode, 15, async |victim, change| {
+            victim.tolerate(change).await
+        })
+        .await;
+    }
+}
+
+#[tokio::test]
+#[ignore = "slow"]
+async fn harm_to_a_uuidv7_inbox_is_failing_until_it_is_repaired_or_remedied() {
+    let files = [
+        include_str!("sabotage/parent.sql"),
+        include_str!("sabotage/partition.sql"),
+        include_str!("sabotage/access.sql"),
+        include_str!("sabotage/uuidv7.sql"),
+    ];
+    // Each file's description becomes a comment after the last change of the file before it.
+    try_all(&files.concat(), UUIDV7, 30, async |victim, change| {
+        victim.suffer(change).await
     })
     .await;
 }
@@ -280,7 +314,7 @@ async fn harmless_changes_raise_nothing() {
 #[tokio::test]
 #[ignore = "slow"]
 async fn a_dump_and_restore_raises_nothing() {
-    let scenario = original().await;
+    let scenario = original(GUARDED).await;
     let mut victim = Victim::new(&scenario).await;
     let dump = victim.database.dump(&[]).await;
     victim.database = scenario.server.database().await;
@@ -291,7 +325,7 @@ async fn a_dump_and_restore_raises_nothing() {
 #[tokio::test]
 #[ignore = "slow"]
 async fn a_promotion_raises_nothing() {
-    let scenario = original().await;
+    let scenario = original(GUARDED).await;
     let mut victim = Victim::new(&scenario).await;
     let standby = scenario.server.standby();
     standby.promote();

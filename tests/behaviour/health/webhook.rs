@@ -1,9 +1,11 @@
 //! The webhook gets each change of the health status once.
 
+use std::time::Duration;
+
 use serde_json::Value;
 use tokio::sync::mpsc;
 
-use crate::support::{PATIENCE, Service, scenario::Scenario};
+use crate::support::{Database, PATIENCE, Proxy, ServerSide, Service, inboxd, scenario::Scenario};
 
 /// It concerns only tomorrow, so a test insert at that moment causes no post of its own.
 const BREAK: &str = "create unique index mine on inbox_2027_03_02 (topic)";
@@ -43,6 +45,18 @@ impl Receiver {
             service.wait_for_status(status).await;
         }
         message
+    }
+
+    /// Skips messages until one has this health status. It must come within the promised time.
+    pub(crate) async fn wait_for(&mut self, status: &str) -> Value {
+        let deadline = tokio::time::Instant::now() + Duration::from_secs(90);
+        loop {
+            let message = tokio::time::timeout_at(deadline, self.messages.recv()).await;
+            let message = message.expect(status).unwrap();
+            if message["status"] == status {
+                return message;
+            }
+        }
     }
 
     /// Skips messages until one has a problem of this kind, and returns that problem.
@@ -112,4 +126,88 @@ async fn a_restart_repeats_no_alarm_and_posts_the_all_clear() {
     scenario.app.execute(CURE).await;
     let _third = receiver.serve(&scenario);
     receiver.expect("healthy", &[]).await;
+}
+
+/// Starts a service with the default interval of health checks, and waits until some service has
+/// the webhook's lock.
+async fn serve_by_default(scenario: &Scenario, receiver: &Receiver, port: u16) -> Service {
+    let database = Database::on_port(port, "postgres").as_role("app");
+    let program = inboxd(&database, &["serve"]).clock(&scenario.server.clock);
+    let service = program
+        .config(&receiver.config.replace("200ms", "5s"))
+        .start();
+    service.wait_for_status("healthy").await;
+    // By the end of its next check, the service has tried the lock.
+    service
+        .status_after("/observed_at", scenario.server.clock.now())
+        .await;
+    scenario
+        .wait_for("select from pg_locks where locktype = 'advisory' and mode = 'ShareLock'")
+        .await;
+    service
+}
+
+async fn after_an_abandoned_session() {
+    let (scenario, mut receiver) = (Scenario::inbox().await, Receiver::start().await);
+    let proxy = Proxy::start(scenario.server.port).await;
+    let _service = serve_by_default(&scenario, &receiver, proxy.port).await;
+    proxy.silence(ServerSide::Open);
+    receiver.wait_for("failing").await;
+    receiver.wait_for("healthy").await;
+    wait_until_stored(&scenario, "healthy").await;
+
+    scenario.app.execute("truncate inbox").await;
+    let alarm = receiver.wait_for("failing").await;
+    assert_eq!(alarm["problems"][0]["kind"], "lost_partition");
+}
+
+async fn after_the_holder_has_frozen() {
+    let (scenario, mut receiver) = (Scenario::inbox().await, Receiver::start().await);
+    let holder = serve_by_default(&scenario, &receiver, scenario.server.port).await;
+    let _other = serve_by_default(&scenario, &receiver, scenario.server.port).await;
+    holder.signal("STOP");
+
+    scenario.app.execute(BREAK).await;
+    receiver.wait_for("failing").await;
+    scenario.app.execute(CURE).await;
+    receiver.wait_for("healthy").await;
+}
+
+async fn after_the_holder_has_died_with_the_database() {
+    let (scenario, mut receiver) = (Scenario::inbox().await, Receiver::start().await);
+    let holder = serve_by_default(&scenario, &receiver, scenario.server.port).await;
+    let _other = serve_by_default(&scenario, &receiver, scenario.server.port).await;
+    holder.signal("STOP");
+
+    scenario.server.crash();
+    receiver.wait_for("failing").await;
+    scenario.server.resume();
+    receiver.wait_for("healthy").await;
+}
+
+/// The opposite harm: the limits must not make a second process post while the first one works.
+async fn while_both_replicas_work() {
+    let (scenario, mut receiver) = (Scenario::inbox().await, Receiver::start().await);
+    let services = [
+        serve_by_default(&scenario, &receiver, scenario.server.port).await,
+        serve_by_default(&scenario, &receiver, scenario.server.port).await,
+    ];
+    tokio::time::sleep(Duration::from_secs(66)).await;
+
+    scenario.server.stop();
+    receiver.expect("failing", &services).await;
+    scenario.server.resume();
+    receiver.expect("healthy", &services).await;
+}
+
+#[tokio::test]
+#[ignore = "slow"]
+async fn an_alarm_arrives_within_90_seconds_whatever_has_become_of_the_process_that_posts() {
+    // These cases mostly wait, so they share one of the test threads.
+    tokio::join!(
+        after_an_abandoned_session(),
+        after_the_holder_has_frozen(),
+        after_the_holder_has_died_with_the_database(),
+        while_both_replicas_work(),
+    );
 }

@@ -20,4 +20,5 @@ mod runs;
 mod schemas;
 mod secrets;
 mod upgrades;
+mod uuidv7;
 mod wraparound;

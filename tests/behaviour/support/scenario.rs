@@ -18,6 +18,10 @@ pub(crate) const FIRST_DAY: &str = "2027-03-01";
 /// The partition of [`FIRST_DAY`].
 pub(crate) const FIRST_PARTITION: &str = "inbox_2027_03_01";
 
+/// The flags for the two modes of an inbox.
+pub(crate) const GUARDED: &str = "--partition-by=inbox_day";
+pub(crate) const UUIDV7: &str = "--partition-by=message_id";
+
 pub(crate) struct Scenario {
     /// The database for a superuser.
     pub(crate) admin: Database,
@@ -237,13 +241,22 @@ impl Scenario {
 
 /// The id of a message: a UUIDv7 of noon on [`FIRST_DAY`], so that any inbox takes it.
 pub(crate) fn message_id(number: u32) -> Uuid {
+    later_message_id(0, number)
+}
+
+/// The id of a message that was sent at noon, this many days after [`FIRST_DAY`].
+pub(crate) fn later_message_id(days: u32, number: u32) -> Uuid {
     const NOON_MS: u128 = 1_803_902_400_000;
-    Uuid::from_u128(NOON_MS << 80 | 0x7000_8000 << 48 | u128::from(number))
+    let time_ms = NOON_MS + u128::from(days) * 86_400_000;
+    Uuid::from_u128(time_ms << 80 | 0x7000_8000 << 48 | u128::from(number))
 }
 
 /// A consumer's insert.
 pub(crate) fn insert(number: u32) -> String {
-    let id = message_id(number);
+    insert_id(message_id(number))
+}
+
+pub(crate) fn insert_id(id: Uuid) -> String {
     format!("insert into inbox (message_id, topic) values ('{id}', 'test') on conflict do nothing")
 }
 

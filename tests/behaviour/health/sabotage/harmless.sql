@@ -1,5 +1,6 @@
 -- Changes after which the status stays healthy, and no repair is recorded.
 
+-- guard only
 vacuum (full, analyze) inbox, {filter}
 
 reindex table inbox
@@ -37,6 +38,7 @@ alter table inbox disable trigger mine
 create view recent as table inbox;
 create publication mine for table inbox with (publish_via_partition_root)
 
+-- guard only
 alter function inbox_guard cost 50; grant select on inbox to other
 
 revoke insert on inbox from consumers; grant insert (message_id, topic) on inbox to consumers

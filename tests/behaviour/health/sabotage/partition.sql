@@ -4,6 +4,7 @@ drop table {today}
 
 drop table {yesterday}
 
+-- guard only
 drop table {today};
 create table inboxd_partitions.{today} partition of inbox (primary key (message_id))
 for values from ('2027-03-03') to ('2027-03-04');
@@ -23,6 +24,7 @@ alter table inbox detach partition {yesterday}; alter table {yesterday} alter to
 
 alter table {today} disable trigger all
 
+-- guard only
 alter table {today} drop constraint {today}_pkey
 
 alter table {today} add constraint mine
