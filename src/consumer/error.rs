@@ -13,6 +13,9 @@ use super::{
 const MISSING_INBOX_REMEDY: &str =
     "create the inbox with `inboxd init`, or correct the name given to Inbox::new";
 
+const POOL_TIMEOUT_REMEDY: &str = "check whether the server accepts new connections, and whether \
+    the pool's connections are all in use or have gone silent";
+
 /// A boxed error of any type. The error type of a handler must be convertible into it.
 pub type BoxError = Box<dyn StdError + Send + Sync>;
 
@@ -96,6 +99,14 @@ impl Error {
     pub(super) fn explain_missing_inbox(mut self) -> Self {
         if classify::is_missing_table(&*self.cause) {
             self.remedy = Some(MISSING_INBOX_REMEDY);
+        }
+        self
+    }
+
+    /// Adds the possible causes to a timeout of the pool, for which sqlx gives none.
+    pub(super) fn explain_pool_timeout(mut self) -> Self {
+        if let Some(sqlx::Error::PoolTimedOut) = self.find() {
+            self.remedy = Some(POOL_TIMEOUT_REMEDY);
         }
         self
     }

@@ -130,7 +130,7 @@ impl Lease {
     pub(super) async fn begin(pool: &PgPool, settings: String) -> Result<Self, Error> {
         let connection = PooledConnection::acquire(pool)
             .await
-            .map_err(|error| Error::from_stage(Stage::Begin, error))?;
+            .map_err(|error| Error::from_stage(Stage::Begin, error).explain_pool_timeout())?;
         let statement = AssertSqlSafe(format!("begin; {settings}")).into_sql_str();
 
         // The lease exists before BEGIN is sent, so that it rolls back if this future is dropped.

@@ -40,6 +40,7 @@ async fn nothing_is_acknowledged_while_the_database_is_away_and_the_consumer_can
     let away = async {
         eventually("the handler", async || once.is_completed().then_some(())).await;
         paused(&health, "pool timed out").await;
+        paused(&health, "whether the server accepts new connections").await;
         stopped = Some(Instant::now());
     };
     let run = first.run(source.clone(), away, async |transaction, delivery| {

@@ -164,18 +164,31 @@ async fn a_consumer_starts_although_the_commit_that_registers_its_name_is_lost()
 
 #[tokio::test]
 #[ignore = "slow"]
-async fn a_silent_statement_is_reported_as_a_silent_connection() {
+async fn a_silent_connection_is_named_in_the_status_and_in_the_log() {
     let database = prepared().await;
-    let (pool, proxy) = pool_of_one(&database, LIMIT).await;
-    proxy.silence_at(Loss::Request("insert into work"), ServerSide::Closed);
-    let consumer = consumer(&pool)
-        .with_timeout(LIMIT)
-        .with_backoff(PATIENCE, PATIENCE);
-    let health = consumer.health();
+    let log = tempfile::NamedTempFile::new().unwrap();
+    let subscriber = tracing_subscriber::fmt().with_writer(log.reopen().unwrap());
+    // With only one subscriber, an event that another test's thread meets first stays disabled.
+    let _second = tracing::Dispatch::new(tracing_subscriber::registry());
+    let _default = tracing::subscriber::set_default(subscriber.finish());
 
-    let reported = paused(&health, "the connection has gone silent");
-    let source = MemorySource::new(numbered(0..1, 1));
-    consumer.run(source, reported, work).await.unwrap();
+    let cases = [("claim", QUEUE), ("handler", "insert into work")];
+    let runs = cases.map(async |(id, request)| {
+        let (pool, proxy) = pool_of_one(&database, LIMIT).await;
+        proxy.silence_at(Loss::Request(request), ServerSide::Closed);
+        let consumer = consumer(&pool)
+            .with_timeout(LIMIT)
+            .with_backoff(PATIENCE, PATIENCE);
+        let health = consumer.health();
+        let reported = paused(&health, "the connection has gone silent");
+        let source = MemorySource::new([message(id, "sound")]);
+        consumer.run(source, reported, work).await.unwrap();
+    });
+    join_all(runs).await;
+
+    let log = std::fs::read_to_string(log).unwrap();
+    assert_eq!(log.matches("abandoned a transaction").count(), 2, "{log}");
+    assert!(!log.contains("make the handler faster"), "{log}");
 }
 
 #[tokio::test]

@@ -239,7 +239,11 @@ impl Worker<'_> {
                 error.is_connection_lost = false;
                 error
             }
-            Err(_) => timeouts::database_timeout_error(limit),
+            Err(_) => {
+                let error = timeouts::database_timeout_error(limit);
+                lost_connection::log_abandoned(&error);
+                error
+            }
         };
         Err(Failed {
             error,

@@ -44,8 +44,8 @@ pub(crate) async fn diagnose(pool: &PgPool, error: Error, duration: Duration) ->
     }
 }
 
-/// Rewords the error of a handler that has run out of time, because the handler may only have been
-/// waiting for its connection.
+/// Rewords and logs the error of a handler that has run out of time, because the handler may only
+/// have been waiting for its connection.
 fn explain_time_limit(error: Error) -> Error {
     let Some(TimeLimitExceeded(limit)) = error.find() else {
         return error;
@@ -57,7 +57,14 @@ fn explain_time_limit(error: Error) -> Error {
     );
     let mut explained = Error::new(error.kind, reason);
     explained.is_connection_lost = true;
+    log_abandoned(&explained);
     explained
+}
+
+/// Logs a transaction that got no answer. The status may never show this error, because the retry
+/// on a new connection can succeed at once.
+pub(crate) fn log_abandoned(error: &Error) {
+    tracing::warn!(%error, "abandoned a transaction that PostgreSQL did not answer");
 }
 
 /// Whether the error reports only the lost connection, and the transaction cannot have committed.
