@@ -1,7 +1,7 @@
 //! A Kafka consumer that writes each message of two topics to the table `orders` exactly once.
 //!
-//! Messages are processed in batches, and messages with the same key are processed in order. The
-//! message id is taken from the header `event-id`.
+//! Each batch of messages is written with one statement, and messages with the same key are
+//! processed in order. The message id is taken from the header `event-id`.
 //!
 //! ```sh
 //! export DATABASE_URL=postgres://… KAFKA_BROKERS=localhost:9092
@@ -25,12 +25,20 @@ struct Order {
     cents: i64,
 }
 
-async fn handle(mut transaction: HandlerTransaction, delivery: Delivery) -> anyhow::Result<()> {
-    // No retry can fix malformed JSON, so the message goes to the dead letters at once.
-    let order: Order = serde_json::from_slice(&delivery.payload).map_err(Failure::reject)?;
-    sqlx::query("insert into orders (customer, cents) values ($1, $2)")
-        .bind(order.customer)
-        .bind(order.cents)
+async fn handle(mut transaction: HandlerTransaction, batch: Vec<Delivery>) -> anyhow::Result<()> {
+    let mut customers = Vec::new();
+    let mut cents = Vec::new();
+    for delivery in &batch {
+        // No retry can fix malformed JSON. The consumer splits the batch until it has found the
+        // rejected message, and dead-letters only that one.
+        let order: Order = serde_json::from_slice(&delivery.payload).map_err(Failure::reject)?;
+        customers.push(order.customer);
+        cents.push(order.cents);
+    }
+
+    sqlx::query("insert into orders (customer, cents) select * from unnest($1, $2)")
+        .bind(customers)
+        .bind(cents)
         .execute(&mut *transaction)
         .await?;
     Ok(())
@@ -60,7 +68,7 @@ async fn main() -> anyhow::Result<()> {
         IdSource::header("event-id"),
     )
     .with_batches(100, Duration::from_millis(10))
-    .run(source, shutdown, handle)
+    .run_batches(source, shutdown, handle)
     .await?;
     Ok(())
 }
