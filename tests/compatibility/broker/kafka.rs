@@ -388,8 +388,14 @@ impl Broker for Kafka {
 
     async fn consume_by_hand(&self, by_hand: ByHand<'_>) {
         let mut config = self.config.clone();
+        // It fetches and commits as often as the library. But it commits the offsets that it has
+        // received, without tracking which of them are processed, so a crash would lose messages.
         let consumer: StreamConsumer = config
             .set("auto.offset.reset", "earliest")
+            .set("auto.commit.interval.ms", "1000")
+            .set("check.crcs", "true")
+            .set("queued.min.messages", "10000")
+            .set("fetch.queue.backoff.ms", "50")
             .create()
             .unwrap();
         consumer.subscribe(&[&self.topic(QUEUE)]).unwrap();
@@ -412,7 +418,14 @@ async fn every_message_is_worked_on_once() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn batches_keep_each_key_in_order() {
-    storm::in_ordered_batches(start_behind_proxy().await).await;
+    let broker = start_behind_proxy().await;
+    storm::in_ordered_batches(broker, storm::Handler::PerMessage).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_handler_of_whole_batches_keeps_each_key_in_order() {
+    let broker = start_behind_proxy().await;
+    storm::in_ordered_batches(broker, storm::Handler::PerBatch).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -172,7 +172,14 @@ async fn every_message_is_worked_on_once() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn batches_keep_each_key_in_order() {
-    storm::in_ordered_batches(start_with(Duration::from_secs(2)).await).await;
+    let broker = start_with(Duration::from_secs(2)).await;
+    storm::in_ordered_batches(broker, storm::Handler::PerMessage).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_handler_of_whole_batches_keeps_each_key_in_order() {
+    let broker = start_with(Duration::from_secs(2)).await;
+    storm::in_ordered_batches(broker, storm::Handler::PerBatch).await;
 }
 
 #[tokio::test]

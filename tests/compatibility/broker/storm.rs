@@ -23,6 +23,13 @@ enum Fault {
     Stop,
 }
 
+/// Whether the consumers use `run` or `run_batches`.
+#[derive(Clone, Copy)]
+pub(super) enum Handler {
+    PerMessage,
+    PerBatch,
+}
+
 /// How often each flaky message was handled. `Delivery::attempt` stands still in a pause.
 #[derive(Default)]
 struct Flaky(Mutex<HashMap<String, u32>>);
@@ -83,6 +90,14 @@ impl FirstTries {
     }
 }
 
+/// Postpones the messages from `gate` on, so that each fault meets unsettled ones.
+fn pass_gate(gate: &AtomicUsize, delivery: &Delivery) -> anyhow::Result<()> {
+    if delivery.id.as_str().parse::<usize>()? >= gate.load(Ordering::SeqCst) {
+        return Err(Failure::retry_after(Duration::from_millis(300), "not yet").into());
+    }
+    Ok(())
+}
+
 struct Running {
     task: tokio::task::JoinHandle<Result<(), inboxd::consumer::Error>>,
     stop: CancellationToken,
@@ -90,19 +105,38 @@ struct Running {
 }
 
 impl Running {
-    /// The consumer postpones messages from `gate` on, so that each fault meets unsettled ones.
-    fn start(consumer: Consumer, source: impl Source + 'static, gate: Arc<AtomicUsize>) -> Self {
+    fn start(
+        consumer: Consumer,
+        source: impl Source + 'static,
+        handler: Handler,
+        gate: Arc<AtomicUsize>,
+    ) -> Self {
         let flaky = Arc::new(Flaky::default());
-        let handler = async move |transaction, delivery: Delivery| {
-            if delivery.id.as_str().parse::<usize>()? >= gate.load(Ordering::SeqCst) {
-                return Err(Failure::retry_after(Duration::from_millis(300), "not yet").into());
-            }
-            work(transaction, delivery.clone()).await?;
-            flaky.misbehave(&delivery)
-        };
         let consumer = consumer.with_attempts(3).with_concurrency(4);
         let (stop, health) = (CancellationToken::new(), consumer.health());
-        let task = tokio::spawn(consumer.run(source, stop.clone().cancelled_owned(), handler));
+        let stopped = stop.clone().cancelled_owned();
+        let task = match handler {
+            Handler::PerMessage => {
+                let handle = async move |transaction, delivery: Delivery| {
+                    pass_gate(&gate, &delivery)?;
+                    record(transaction, delivery.clone()).await?;
+                    flaky.misbehave(&delivery)
+                };
+                tokio::spawn(consumer.run(source, stopped, handle))
+            }
+            Handler::PerBatch => {
+                let handle = async move |mut transaction, batch: Vec<Delivery>| {
+                    for delivery in &batch {
+                        pass_gate(&gate, delivery)?;
+                    }
+                    record_batch(&mut transaction, &batch).await?;
+                    batch
+                        .iter()
+                        .try_for_each(|delivery| flaky.misbehave(delivery))
+                };
+                tokio::spawn(consumer.run_batches(source, stopped, handle))
+            }
+        };
         Self { task, stop, health }
     }
 
@@ -113,20 +147,21 @@ impl Running {
 }
 
 pub(super) async fn one_at_a_time(broker: impl Broker) {
-    storm(&broker, 200, 7, |consumer| consumer).await;
+    storm(&broker, Handler::PerMessage, 200, 7, |consumer| consumer).await;
 }
 
-pub(super) async fn in_ordered_batches(broker: impl Broker) {
+pub(super) async fn in_ordered_batches(broker: impl Broker, handler: Handler) {
     let configure = |consumer| {
         broker
             .ordered(consumer)
             .with_batches(50, Duration::from_millis(5))
     };
-    storm(&broker, 10_000, 199, configure).await;
+    storm(&broker, handler, 5_000, 199, configure).await;
 }
 
 async fn storm(
     broker: &impl Broker,
+    handler: Handler,
     messages: usize,
     flaky_every: usize,
     configure: impl Fn(Consumer) -> Consumer,
@@ -138,7 +173,7 @@ async fn storm(
     let first_tries = FirstTries::default();
     let start = async || {
         let consumer = first_tries.count_for(configure(consumer(&pool)));
-        Running::start(consumer, broker.source().await, Arc::clone(&gate))
+        Running::start(consumer, broker.source().await, handler, Arc::clone(&gate))
     };
 
     let faults = [

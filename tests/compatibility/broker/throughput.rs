@@ -9,7 +9,7 @@
 use std::{cell::Cell, fmt::Debug, time::Instant};
 
 use futures_util::{Stream, StreamExt, future::join_all};
-use sqlx::{AssertSqlSafe, PgConnection};
+use sqlx::PgConnection;
 use uuid::Uuid;
 
 use super::*;
@@ -21,20 +21,56 @@ const BATCH: usize = 100;
 /// Messages at each end of a round that are not timed, while buffers fill and drain.
 const MARGIN: usize = 1_000;
 
-/// The name, the table of a loop by hand, and the size of a batch.
-const VARIANTS: [(&str, Option<&str>, usize); 4] = [
-    ("by hand", Some("inbox"), 1),
-    ("library", None, 1),
-    ("batches by hand", Some("inbox"), BATCH),
-    ("batches of the library", None, BATCH),
+/// How the work is divided into transactions and statements. Each message inserts one row.
+#[derive(Debug, Clone, Copy)]
+enum Workload {
+    /// Each message has its own transaction.
+    SingleMessages,
+    /// Batches, for which the library uses `run`.
+    StatementPerMessage,
+    /// Batches, for which the library uses `run_batches`.
+    StatementPerBatch,
+}
+
+impl Workload {
+    fn batch_size(self) -> usize {
+        match self {
+            Self::SingleMessages => 1,
+            Self::StatementPerMessage | Self::StatementPerBatch => BATCH,
+        }
+    }
+
+    /// Enough messages for a second or two.
+    fn messages(self) -> usize {
+        match self {
+            Self::SingleMessages => 5_000,
+            Self::StatementPerMessage => 15_000,
+            Self::StatementPerBatch => 40_000,
+        }
+    }
+}
+
+#[derive(Debug, Clone, Copy)]
+enum Client {
+    ByHand,
+    Library,
+}
+
+const VARIANTS: &[(Client, Workload)] = &[
+    (Client::ByHand, Workload::SingleMessages),
+    (Client::Library, Workload::SingleMessages),
+    (Client::ByHand, Workload::StatementPerMessage),
+    (Client::Library, Workload::StatementPerMessage),
+    (Client::ByHand, Workload::StatementPerBatch),
+    (Client::Library, Workload::StatementPerBatch),
 ];
 
 /// The variants whose rates are divided, round by round.
-const RATIOS: [(usize, usize); 2] = [(1, 0), (3, 2)];
+const RATIOS: &[(usize, usize)] = &[(1, 0), (3, 2), (5, 4), (5, 3)];
 
-#[derive(Default)]
+/// One variant's part of a round.
 struct Round {
-    messages: usize,
+    workload: Workload,
     done: Cell<usize>,
     start: Cell<Option<Instant>>,
     rate: Cell<f64>,
@@ -42,47 +78,67 @@ struct Round {
 }
 
 impl Round {
-    async fn publish(broker: &impl Broker, messages: usize) -> Self {
-        for _ in 0..messages / 1_000 {
+    async fn publish(broker: &impl Broker, workload: Workload) -> Self {
+        for _ in 0..workload.messages() / 1_000 {
             let ids = (0..1_000).map(|_| Uuid::new_v4().to_string());
             broker
                 .publish(&ids.map(|id| message(&id, &id)).collect::<Vec<_>>())
                 .await;
         }
         Self {
-            messages,
-            ..Self::default()
+            workload,
+            done: Cell::default(),
+            start: Cell::default(),
+            rate: Cell::default(),
+            finished: CancellationToken::new(),
         }
     }
 
-    /// The same in every variant: one statement for each message.
-    async fn work(&self, connection: &mut PgConnection) -> sqlx::Result<()> {
-        sqlx::query("insert into work (id) values ('work')")
-            .execute(connection)
-            .await?;
-        self.done.update(|done| done + 1);
-        match self.done.get() {
-            MARGIN => self.start.set(Some(Instant::now())),
-            done if done == self.messages - MARGIN => {
-                let seconds = self.start.get().unwrap().elapsed().as_secs_f64();
-                self.rate.set((done - MARGIN) as f64 / seconds);
-            }
-            done if done == self.messages => self.finished.cancel(),
-            _ => {}
+    /// Inserts a row for each of these messages, with one statement.
+    async fn work(&self, connection: &mut PgConnection, ids: &[Uuid]) -> sqlx::Result<()> {
+        let insert = match ids {
+            [id] => sqlx::query("insert into work (id) values ($1)").bind(id),
+            _ => sqlx::query("insert into work (id) select unnest($1)").bind(ids),
+        };
+        insert.execute(connection).await?;
+        for _ in ids {
+            self.count_message();
         }
         Ok(())
     }
 
-    async fn with_library(&self, broker: &impl Broker, pool: &PgPool, batch: usize) {
+    fn count_message(&self) {
+        let messages = self.workload.messages();
+        self.done.update(|done| done + 1);
+        match self.done.get() {
+            MARGIN => self.start.set(Some(Instant::now())),
+            done if done == messages - MARGIN => {
+                let seconds = self.start.get().unwrap().elapsed().as_secs_f64();
+                self.rate.set((done - MARGIN) as f64 / seconds);
+            }
+            done if done == messages => self.finished.cancel(),
+            _ => {}
+        }
+    }
+
+    async fn with_library(&self, broker: &impl Broker, pool: &PgPool) {
         let consumer = consumer(pool)
             .with_concurrency(CONCURRENCY)
-            .with_batches(batch, Duration::from_millis(10));
-        let run = consumer.run(
-            broker.source().await,
-            self.finished.cancelled(),
-            async |mut transaction, _| self.work(&mut transaction).await,
-        );
-        timeout(30 * PATIENCE, run).await.unwrap().unwrap();
+            .with_batches(self.workload.batch_size(), Duration::from_millis(10));
+        let (source, finished) = (broker.source().await, self.finished.cancelled());
+        let result = if let Workload::StatementPerBatch = self.workload {
+            let run = consumer.run_batches(source, finished, async |mut transaction, batch| {
+                let ids: Vec<_> = batch.iter().map(|delivery| delivery.id.uuid()).collect();
+                self.work(&mut transaction, &ids).await
+            });
+            timeout(PATIENCE, run).await
+        } else {
+            let run = consumer.run(source, finished, async |mut transaction, delivery| {
+                self.work(&mut transaction, &[delivery.id.uuid()]).await
+            });
+            timeout(PATIENCE, run).await
+        };
+        result.unwrap().unwrap();
     }
 }
 
@@ -90,8 +146,6 @@ impl Round {
 pub(super) struct ByHand<'a> {
     round: &'a Round,
     pool: &'a PgPool,
-    table: &'a str,
-    batch: usize,
 }
 
 impl ByHand<'_> {
@@ -108,34 +162,42 @@ impl ByHand<'_> {
         };
         let batches = messages
             .map(Result::unwrap)
-            .take(self.round.messages)
-            .chunks(self.batch);
+            .take(self.round.workload.messages())
+            .chunks(self.round.workload.batch_size());
         timeout(PATIENCE, batches.for_each_concurrent(CONCURRENCY, handle))
             .await
             .unwrap();
     }
 
     async fn process(&self, ids: Vec<Uuid>) -> sqlx::Result<()> {
-        let insert = |rows: &str, end: &str| {
-            let table = self.table;
-            sqlx::query(AssertSqlSafe(format!(
-                "insert into {table} (message_id, topic) {rows} on conflict do nothing {end}"
-            )))
-        };
-        let claim = match ids[..] {
-            [id] => insert("values ($1, 'orders')", "").bind(id),
-            _ => insert(
-                "select unnest($1), 'orders' order by 1",
-                "returning message_id",
-            )
-            .bind(ids),
-        };
         let mut transaction = self.pool.begin().await?;
-        for _ in 0..claim.execute(&mut *transaction).await?.rows_affected() {
-            self.round.work(&mut transaction).await?;
+        let new = claim(&mut transaction, ids).await?;
+        let rows_per_statement = match self.round.workload {
+            Workload::SingleMessages | Workload::StatementPerMessage => 1,
+            Workload::StatementPerBatch => BATCH,
+        };
+        for ids in new.chunks(rows_per_statement) {
+            self.round.work(&mut transaction, ids).await?;
         }
         transaction.commit().await
     }
+}
+
+/// Inserts the ids into the inbox, and returns the new ones.
+async fn claim(connection: &mut PgConnection, ids: Vec<Uuid>) -> sqlx::Result<Vec<Uuid>> {
+    if let [id] = ids[..] {
+        let insert = "insert into inbox (message_id, topic) values ($1, 'orders')
+            on conflict do nothing";
+        let result = sqlx::query(insert).bind(id).execute(connection).await?;
+        let is_new = result.rows_affected() == 1;
+        return Ok(if is_new { ids } else { Vec::new() });
+    }
+    let insert = "insert into inbox (message_id, topic) select unnest($1), 'orders' order by 1
+        on conflict do nothing returning message_id";
+    sqlx::query_scalar(insert)
+        .bind(ids)
+        .fetch_all(connection)
+        .await
 }
 
 pub(super) async fn compare<B: Broker>(broker: B) {
@@ -143,45 +205,45 @@ pub(super) async fn compare<B: Broker>(broker: B) {
     let database = prepare(server.database().await).await;
     let (pool, mut rates) = (&database.pool, [[0.0; VARIANTS.len()]; ROUNDS]);
     for (number, rates) in rates.iter_mut().enumerate() {
-        // Short turns in a changing order, so that noise hits all variants alike.
-        for variant in (0..VARIANTS.len()).map(|turn| (turn + number) % VARIANTS.len()) {
-            let (_, table, batch) = VARIANTS[variant];
-            let round = &Round::publish(&broker, if batch == 1 { 5_000 } else { 12_000 }).await;
-            match table {
-                Some(table) => {
-                    broker
-                        .consume_by_hand(ByHand {
-                            round,
-                            pool,
-                            table,
-                            batch,
-                        })
-                        .await
-                }
-                None => round.with_library(&broker, pool, batch).await,
+        // Short runs in a changing order, so that noise hits all variants alike.
+        for variant in (0..VARIANTS.len()).map(|place| (place + number) % VARIANTS.len()) {
+            let (client, workload) = VARIANTS[variant];
+            let round = &Round::publish(&broker, workload).await;
+            match client {
+                Client::ByHand => broker.consume_by_hand(ByHand { round, pool }).await,
+                Client::Library => round.with_library(&broker, pool).await,
             }
-            assert_eq!(round.done.get(), round.messages);
+            assert_eq!(round.done.get(), workload.messages());
             broker.clear().await;
             rates[variant] = round.rate.get();
         }
     }
-    println!(
-        "\n{}: median and range of {ROUNDS} rounds",
-        B::Source::SYSTEM
-    );
-    for (variant, (name, ..)) in VARIANTS.iter().enumerate() {
-        print(name, 0, rates.map(|rates| rates[variant]));
+
+    let system = B::Source::SYSTEM;
+    println!("\n{system}: median and range of {ROUNDS} rounds");
+    for (index, variant) in VARIANTS.iter().enumerate() {
+        print(&format!("{variant:?}"), 0, rates.map(|rates| rates[index]));
     }
-    for (a, b) in RATIOS {
-        let name = format!("{} / {}", VARIANTS[a].0, VARIANTS[b].0);
+    for &(a, b) in RATIOS {
+        let name = format!("{:?} / {:?}", VARIANTS[a], VARIANTS[b]);
         print(&name, 2, rates.map(|rates| rates[a] / rates[b]));
     }
+    // This includes the producer, and any benchmark that has run earlier in this process.
+    println!("peak memory of the process: {} MiB", memory_mib("VmHWM:"));
+}
+
+/// Reads a figure about the memory of this process.
+fn memory_mib(label: &str) -> u64 {
+    let status = std::fs::read_to_string("/proc/self/status").unwrap();
+    let line = status.lines().find_map(|line| line.strip_prefix(label));
+    let kib: u64 = line.unwrap().trim_end_matches("kB").trim().parse().unwrap();
+    kib / 1_024
 }
 
 fn print(name: &str, digits: usize, mut values: [f64; ROUNDS]) {
     values.sort_by(f64::total_cmp);
     let [least, median, most] = [0, ROUNDS / 2, ROUNDS - 1].map(|index| values[index]);
-    println!("{name:58} {median:.digits$} ({least:.digits$}–{most:.digits$})");
+    println!("{name:64} {median:.digits$} ({least:.digits$}–{most:.digits$})");
 }
 
 /// Prints the resident memory of this process while it works through 1,000 messages of 900 kB
@@ -192,16 +254,7 @@ pub(super) async fn memory<B: Broker>(broker: B) {
     for id in 0..1_000 {
         broker.publish(&[message(id, &"x".repeat(900_000))]).await;
     }
-    let resident_mib = || {
-        let status = std::fs::read_to_string("/proc/self/status").unwrap();
-        let line = status.lines().find_map(|line| line.strip_prefix("VmRSS:"));
-        line.unwrap()
-            .trim_end_matches("kB")
-            .trim()
-            .parse::<u64>()
-            .unwrap()
-            / 1_024
-    };
+    let resident_mib = || memory_mib("VmRSS:");
     let (before, most) = (resident_mib(), Cell::new(0));
     let handler = async |transaction, delivery| {
         tokio::time::sleep(Duration::from_millis(100)).await;
