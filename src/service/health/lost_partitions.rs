@@ -144,7 +144,8 @@ fn effect_of_loss(inbox: &Inbox) -> &'static str {
             "Each message belongs in the partition for the day that is encoded in its UUIDv7 id. \
              While that partition is missing, inserts of such ids are rejected. If the partition \
              exists but has lost its rows, the lost messages are processed a second time when they \
-             are delivered again."
+             are delivered again. Once you acknowledge a loss, the next maintenance run replaces a \
+             missing partition with an empty one."
         }
     }
 }

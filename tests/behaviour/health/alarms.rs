@@ -59,6 +59,8 @@ async fn assert_alarm_and_recovery(mode: &str, obstacle: Obstacle, kind: &str) {
         Obstacle::Sql(_, cure) => scenario.admin.execute(cure).await,
         Obstacle::Transaction(_) => drop(transaction),
     }
+    // The obstacle may have stopped the build of the filter too, which then has a backoff.
+    scenario.server.clock.step(TimeDelta::minutes(4));
     receiver.wait_for("healthy").await;
     wait_for_code(&service, STRICT, 200).await;
 }

@@ -209,6 +209,9 @@ impl<'a> Victim<'a> {
             }
             self.follow_remedies(&status).await?;
             execute(&self.database, undo).await.unwrap();
+            if problems.contains("the next maintenance run replaces") {
+                self.inboxd(&["run"]).await;
+            }
             status = self.inboxd(&["status", "--json"]).await.json();
         }
         if self.has_doubled_messages().await {

@@ -253,3 +253,25 @@ async fn the_adoption_of_a_table_with_uuid_ranges_in_the_other_mode_leaves_nothi
     scenario.ok(&["adopt", "--undo", "--yes"]).await;
     assert_eq!(scenario.app.schema(&["--table=inbox"]).await, before);
 }
+
+#[tokio::test]
+#[ignore = "slow"]
+async fn the_test_of_an_after_trigger_leaves_no_row_and_tolerates_a_constraint_on_the_id() {
+    let scenario = Scenario::inbox_with(&[UUIDV7, "--retention=1d", "--ahead=1"]).await;
+    let audit = "create table audit (id uuid primary key);
+        insert into audit select message_id from inbox;
+        create function note() returns trigger language plpgsql
+            as 'begin insert into public.audit values (gen_random_uuid()); return null; end';
+        create trigger mine after insert on inbox for each row execute function note()";
+    for change in [
+        audit,
+        "alter table inbox add foreign key (message_id) references audit",
+    ] {
+        scenario.app.execute(change).await;
+        assert_eq!(scenario.problems().await, [""; 0]);
+        assert_eq!(
+            attempt(&scenario.app, "select from inbox, audit").await,
+            Ok(1)
+        );
+    }
+}

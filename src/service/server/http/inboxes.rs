@@ -271,7 +271,8 @@ fn require_changeable(settings: &Settings) -> ApiResult<()> {
     Ok(())
 }
 
-/// Stops maintaining an inbox. The table keeps its messages, and still detects duplicates.
+/// Stops maintaining an inbox. The table keeps its messages, and still detects duplicates. A
+/// UUIDv7 inbox rejects all inserts once its partitions are used up: see its `runway_seconds`.
 #[utoipa::path(
     delete, path = "/v1/inboxes/{name}", params(("name" = String, Path), ReasonQuery),
     responses((status = 204))

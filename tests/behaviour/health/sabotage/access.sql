@@ -2,16 +2,19 @@
 
 revoke insert on inbox from consumers
 
+-- guard only
 revoke update on inbox from app
 
 revoke usage on schema public from public
 
+-- guard only
 revoke usage on schema inboxd_partitions from app, consumers
 
 revoke connect on database shop from public
 
 revoke consumers from worker
 
+-- guard only
 revoke execute on function pg_advisory_xact_lock(bigint) from public
 -- undo: grant execute on function pg_advisory_xact_lock(bigint) to public
 

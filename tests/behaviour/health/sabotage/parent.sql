@@ -34,6 +34,7 @@ alter table inbox alter inbox_day set default '2027-03-01'
 -- guard only
 alter table inbox rename inbox_day to day
 
+-- guard only
 alter table inbox owner to other; revoke all on inbox from other
 
 alter table inbox enable row level security, force row level security
@@ -42,6 +43,7 @@ alter table inbox enable row level security, force row level security
 create trigger mine before insert on inbox for each row execute function swallow()
 -- undo: drop trigger mine on inbox
 
+-- guard only
 create trigger mine before update on inbox for each row execute function swallow()
 -- undo: drop trigger mine on inbox
 

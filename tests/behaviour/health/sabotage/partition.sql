@@ -22,6 +22,7 @@ alter table inbox detach partition {yesterday}; alter table inbox add tries int 
 
 alter table inbox detach partition {yesterday}; alter table {yesterday} alter topic type text
 
+-- guard only
 alter table {today} disable trigger all
 
 -- guard only
@@ -38,6 +39,7 @@ create table topics (name text primary key);
 alter table {today} add constraint mine foreign key (topic) references topics not valid
 -- undo: alter table {today} drop constraint mine
 
+-- guard only
 create table notes as select message_id from {yesterday};
 alter table notes add constraint mine foreign key (message_id) references {yesterday}
 -- undo: alter table notes drop constraint mine
@@ -45,8 +47,10 @@ alter table notes add constraint mine foreign key (message_id) references {yeste
 create trigger mine before insert on {today} for each row execute function swallow()
 -- undo: drop trigger mine on {today}
 
+-- guard only
 create trigger mine before delete on {yesterday} for each row execute function swallow()
 -- undo: drop trigger mine on {yesterday}
 
+-- guard only
 create publication mine for table inbox with (publish_via_partition_root);
 alter table {yesterday} replica identity nothing
