@@ -39,6 +39,7 @@ struct Route {
     planned_silence: Option<(Loss, ServerSide)>,
     replaced: Vec<(Vec<u8>, Vec<u8>)>,
     requests: u64,
+    answered_bytes: usize,
     connections: u64,
 }
 
@@ -73,6 +74,7 @@ impl Proxy {
             planned_silence: None,
             replaced: Vec::new(),
             requests: 0,
+            answered_bytes: 0,
             connections: 0,
         }));
         let silence = watch::Sender::new(ServerSide::Open);
@@ -137,6 +139,11 @@ impl Proxy {
     /// How many connections clients have opened, including those that have ended.
     pub(crate) fn connections(&self) -> u64 {
         self.route.lock().unwrap().connections
+    }
+
+    /// How many bytes the server has sent.
+    pub(crate) fn answered_bytes(&self) -> usize {
+        self.route.lock().unwrap().answered_bytes
     }
 
     /// Closes every connection, and each new one until [`Proxy::restore`].
@@ -222,6 +229,7 @@ async fn forward(
     let answers = async {
         let mut buffer = vec![0; 65_536];
         while let Ok(length @ 1..) = from_server.read(&mut buffer).await {
+            route.lock().unwrap().answered_bytes += length;
             for (old, new) in &route.lock().unwrap().replaced {
                 while let Some(at) = buffer[..length].windows(old.len()).position(|at| at == old) {
                     buffer[at..at + new.len()].copy_from_slice(new);

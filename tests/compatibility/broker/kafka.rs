@@ -1,6 +1,7 @@
 //! The consumer on Apache Kafka. librdkafka's mock cluster serves only for faults that a single
 //! real broker cannot be made to show.
 
+mod backpressure;
 mod child;
 mod cluster;
 mod dead_letters;
@@ -262,6 +263,17 @@ impl Kafka {
         for id in ids {
             self.send(partition, id, Some(b"sound")).await;
         }
+    }
+
+    /// Sends a record of 16 MiB, which makes a source pause its partitions unless its buffer is
+    /// empty. It takes 66 kB in the log.
+    async fn send_oversized(&self, partition: i32, id: impl ToString) {
+        let mut config = self.direct.clone();
+        config.set("compression.type", "lz4");
+        config.set("message.max.bytes", "20000000");
+        let (producer, payload) = (config.create().unwrap(), vec![0; 16 << 20]);
+        self.send_with(&producer, partition, id, Some(&payload))
+            .await;
     }
 
     /// Sends records in a transaction, which the caller ends. Its marker takes one more offset.

@@ -2,21 +2,25 @@
 
 use std::{
     collections::VecDeque,
+    mem,
     sync::{Arc, Mutex},
     thread,
     time::{Duration, Instant},
 };
 
-use rdkafka::message::{Message, OwnedMessage};
+use rdkafka::message::OwnedMessage;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 
-use super::unacknowledged::Segment;
+use super::{record::size_in_bytes, unacknowledged::Segment};
 
 /// The size of the buffer. librdkafka buffers up to 64 MiB more.
 const CAPACITY_BYTES: usize = 16 * 1024 * 1024;
 
 /// A record counts as at least this large, so that the buffer holds at most a thousand.
 const MIN_RECORD_BYTES: usize = CAPACITY_BYTES / 1_000;
+
+/// The size of the records that may wait for room in the buffer.
+const OVERFLOW_BYTES: usize = 16 * 1024 * 1024;
 
 /// How often a full buffer is checked for room.
 const RETRY_INTERVAL: Duration = Duration::from_millis(5);
@@ -37,8 +41,10 @@ struct Buffered {
 pub(super) struct Writer {
     sender: mpsc::UnboundedSender<Buffered>,
     room: Arc<Semaphore>,
-    /// Records that do not fit yet. A new partition can deliver even while the others are paused.
-    overflow: VecDeque<Record>,
+    /// Records that do not fit yet, with their sizes. The member must poll even without room.
+    overflow: VecDeque<(Record, usize)>,
+    overflow_bytes: usize,
+    was_full: bool,
 }
 
 /// The consumer's end of the buffer.
@@ -51,6 +57,8 @@ pub(super) fn channel() -> (Writer, Reader) {
         sender,
         room: Arc::new(Semaphore::new(CAPACITY_BYTES)),
         overflow: VecDeque::new(),
+        overflow_bytes: 0,
+        was_full: false,
     };
     (writer, Reader(receiver))
 }
@@ -58,7 +66,9 @@ pub(super) fn channel() -> (Writer, Reader) {
 impl Writer {
     /// Adds a record, which [`Writer::flush`] passes on.
     pub(super) fn push(&mut self, record: Record) {
-        self.overflow.push_back(record);
+        let bytes = size_in_bytes(&record.message);
+        self.overflow.push_back((record, bytes));
+        self.overflow_bytes += bytes;
     }
 
     /// Passes the records on to the reader, and waits at most `max_wait` for room.
@@ -76,8 +86,13 @@ impl Writer {
         !self.overflow.is_empty()
     }
 
-    pub(super) fn is_half_empty(&self) -> bool {
-        self.room.available_permits() >= CAPACITY_BYTES / 2
+    pub(super) fn is_overflow_full(&self) -> bool {
+        self.overflow_bytes >= OVERFLOW_BYTES
+    }
+
+    /// Whether a record has had to wait for room since the last call.
+    pub(super) fn take_was_full(&mut self) -> bool {
+        mem::take(&mut self.was_full)
     }
 
     /// Whether the reader has been dropped.
@@ -87,14 +102,15 @@ impl Writer {
 
     /// Sends records in order, and stops at the first for which there is no room.
     fn send_what_fits(&mut self) {
-        while let Some(record) = self.overflow.pop_front() {
-            let bytes = record.message.payload().unwrap_or_default().len();
+        while let Some((record, bytes)) = self.overflow.pop_front() {
             // A record larger than the buffer counts as a full buffer, or it would never fit.
-            let bytes = bytes.clamp(MIN_RECORD_BYTES, CAPACITY_BYTES) as u32;
-            let Ok(room) = Arc::clone(&self.room).try_acquire_many_owned(bytes) else {
-                self.overflow.push_front(record);
+            let needed = bytes.clamp(MIN_RECORD_BYTES, CAPACITY_BYTES) as u32;
+            let Ok(room) = Arc::clone(&self.room).try_acquire_many_owned(needed) else {
+                self.overflow.push_front((record, bytes));
+                self.was_full = true;
                 return;
             };
+            self.overflow_bytes -= bytes;
             // If the reader is gone, the record is not acknowledged, and Kafka delivers it again.
             let _ = self.sender.send(Buffered {
                 record,

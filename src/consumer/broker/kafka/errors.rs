@@ -60,12 +60,16 @@ pub(super) fn consequence_of(error: &KafkaError, reason: &str) -> Consequence {
 
         // A response that is not in Kafka's protocol has this code too, but concerns no record.
         Code::BadMessage if reason.contains("Receive failed") => Consequence::Continue,
-        Code::BadMessage | Code::BadCompression | Code::NotImplemented => {
-            Consequence::StopAtBatch(format!(
-                "a batch of Kafka records is damaged or cannot be decoded, and the group's offset \
+        // librdkafka reports a sound batch that is too large in the same way as a damaged one.
+        Code::BadCompression => Consequence::StopAtBatch(format!(
+            "a batch of Kafka records cannot be decompressed, and the group's offset stays before \
+             it. It may only be too large, so first raise receive.message.max.bytes. If that does \
+             not help, see \"A damaged record\" in docs/kafka.md. {text}"
+        )),
+        Code::BadMessage | Code::NotImplemented => Consequence::StopAtBatch(format!(
+            "a batch of Kafka records is damaged or cannot be decoded, and the group's offset \
                  stays before it; see \"A damaged record\" in docs/kafka.md. {text}"
-            ))
-        }
+        )),
 
         Code::AllBrokersDown | Code::UnknownTopicOrPartition | Code::Authentication | Code::SSL => {
             Consequence::Reconnect(text)

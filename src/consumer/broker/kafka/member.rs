@@ -29,9 +29,9 @@ use crate::consumer::{
     lock,
 };
 
-/// If the buffer stays full for this long, the polling thread pauses its Kafka partitions. The wait
-/// is short because a member that stops polling is evicted from its group.
-const PAUSE_AFTER: Duration = Duration::from_secs(1);
+/// How long a record may wait for room before the member polls again. A member that stops polling
+/// is evicted from its group, and learns of no rebalance and no outage.
+const MAX_WAIT_FOR_ROOM: Duration = Duration::from_secs(1);
 
 const POLL_TIMEOUT: Duration = Duration::from_millis(100);
 
@@ -169,7 +169,7 @@ impl Poller {
                 self.check_for_outages();
                 stored_at = Instant::now();
             }
-            self.flush_with_backpressure();
+            self.apply_backpressure();
         }
         Ok(())
     }
@@ -194,14 +194,14 @@ impl Poller {
         }
     }
 
-    fn check_for_outages(&self) {
+    fn check_for_outages(&mut self) {
         let outages = &self.client.context().outages;
         if let Some(statistics) = outages.take_statistics()
             && let Ok(assignment) = self.client.assignment()
         {
             let assigned: Vec<_> = assignment.elements().iter().map(Partition::of).collect();
             let ends = self.log_ends.follow(assigned.clone());
-            let has_room = !self.is_paused && self.records.is_half_empty();
+            let has_room = !self.records.take_was_full();
             outages.check(&statistics, &assigned, ends, has_room);
             commit_offsets::move_back_where_ahead(&self.client, &statistics, &assigned);
         }
@@ -249,7 +249,8 @@ impl Poller {
         }
     }
 
-    /// Tracks a record and buffers it. If it begins a segment, the position is committed.
+    /// Tracks a record, and waits briefly for room in the buffer. If the record begins a segment,
+    /// the position is committed.
     fn track_and_buffer(&mut self, message: OwnedMessage) {
         let partition = Partition {
             topic: message.topic().to_owned(),
@@ -275,21 +276,26 @@ impl Poller {
             message,
             segment: tracked.segment,
         });
+        // Waiting only serves to avoid a pause.
+        if !self.is_paused {
+            self.records.flush(MAX_WAIT_FOR_ROOM);
+        }
     }
 
-    /// Passes the received records to the consumer. If its buffer stays full, the partitions are
-    /// paused until half of it is free. Pausing is costly: librdkafka discards what it has fetched.
-    fn flush_with_backpressure(&mut self) {
-        // Waiting only serves to avoid a pause, so do not wait while the partitions are paused.
-        let max_wait = if self.is_paused {
-            Duration::ZERO
+    /// Limits the memory while the consumer is slower than Kafka:
+    ///
+    /// 1. While the buffer is full, the member takes one record per [`MAX_WAIT_FOR_ROOM`] into the
+    ///    overflow. librdkafka keeps the others, and stops fetching when its own queue is full.
+    ///    Statistics and rebalances do not wait behind those records.
+    /// 2. Once the overflow is full too, the partitions are paused until it is empty. That is the
+    ///    last resort, because librdkafka then discards its queue, and later fetches it again.
+    fn apply_backpressure(&mut self) {
+        self.records.flush(Duration::ZERO);
+        let must_pause = if self.is_paused {
+            self.records.has_overflow()
         } else {
-            PAUSE_AFTER
+            self.records.is_overflow_full()
         };
-        self.records.flush(max_wait);
-
-        let is_still_crowded = self.is_paused && !self.records.is_half_empty();
-        let must_pause = self.records.has_overflow() || is_still_crowded;
 
         // Pause again each time, because a further partition may have delivered its first record.
         if must_pause || self.is_paused {

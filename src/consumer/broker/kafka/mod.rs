@@ -96,7 +96,8 @@ impl KafkaSource {
     /// and `check.crcs` is `true`. Do not take the settings from `ClientConfig::config_map`,
     /// because that method hides the values of passwords. The source overrides
     /// `enable.auto.commit`, `enable.auto.offset.store` and `statistics.interval.ms`. A dead letter
-    /// always waits for all in-sync replicas, whatever `acks` says.
+    /// always waits for all in-sync replicas, whatever `acks` says. Its producer also ignores
+    /// the settings for transactions, idempotence, buffering and delivery reports.
     ///
     /// This function does not connect to Kafka. An invalid setting or a missing topic is reported
     /// as an error by [`Consumer::run`](super::Consumer::run).

@@ -25,6 +25,9 @@ const LONGEST_JOIN: Duration = Duration::from_secs(60);
 /// By default, librdkafka repeats a refused request at least once a second.
 const RECENT: Duration = Duration::from_secs(10);
 
+/// The name of the connection to the group's coordinator in librdkafka's statistics.
+const COORDINATOR: &str = "GroupCoordinator";
+
 const NO_COORDINATOR: &str = "the coordinator of the Kafka consumer group is unavailable, so the \
     consumer can neither join the group nor commit offsets; check that all brokers are running \
     and reachable, and that every partition of the topic __consumer_offsets has a leader. If \
@@ -152,9 +155,10 @@ impl State {
     ) -> Option<String> {
         let group = statistics.cgrp.as_ref()?;
         // Under the consumer protocol, the state is "init" until a member gets its first partition.
-        // A member that the coordinator refuses differs from a spare one only by its retries.
+        // A member that cannot join differs from a spare one only by its requests.
         let is_retrying = self.retries.are_recent(statistics, now);
-        let is_spare = self.has_consumer_protocol && group.join_state == "init" && !is_retrying;
+        let is_accepted = has_sent_heartbeat(statistics) && !is_retrying;
+        let is_spare = self.has_consumer_protocol && group.join_state == "init" && is_accepted;
         let has_joined = group.join_state == "steady" || is_spare;
         let is_joining = !has_joined && assigned.is_empty();
         self.joining_since = is_joining.then(|| self.joining_since.unwrap_or(now));
@@ -173,7 +177,8 @@ impl State {
             return Some(format!(
                 "the consumer has been unable to join its Kafka consumer group for more than \
                  {LONGEST_JOIN:?}; check the log of the group's coordinator, which says whether it \
-                 refuses a change of group.protocol, or waits for another member"
+                 refuses a change of group.protocol, or waits for another member. Note that \
+                 group.protocol = consumer needs Kafka 4.0 or later"
             ));
         }
         (self.uncommitted_for >= PATIENCE + self.commit_interval).then(|| {
@@ -200,6 +205,23 @@ impl Retries {
         self.count = count;
         self.latest_at.is_some_and(|at| now - at < RECENT)
     }
+}
+
+/// Whether the member has sent a heartbeat of the consumer protocol. If the broker is too old for
+/// that protocol, librdkafka sends none, and reports no error.
+///
+/// librdkafka 2.12 counts these heartbeats only in the total of a connection's requests.
+fn has_sent_heartbeat(statistics: &Statistics) -> bool {
+    let Some(coordinator) = statistics.brokers.get(COORDINATOR) else {
+        return false;
+    };
+    let other_requests: u64 = coordinator
+        .req
+        .iter()
+        .filter(|(kind, _)| *kind != "ConsumerGroupHeartbeat")
+        .map(|(_, count)| count.unsigned_abs())
+        .sum();
+    coordinator.tx > other_requests
 }
 
 fn needs_commit(statistics: &Statistics, assigned: &[Partition]) -> bool {
@@ -252,7 +274,7 @@ mod tests {
             };
             let statistics = Statistics {
                 cgrp: Some(self.group.clone()),
-                brokers: [("kafka".to_owned(), self.broker.clone())].into(),
+                brokers: [(COORDINATOR.to_owned(), self.broker.clone())].into(),
                 topics: [("orders".to_owned(), topic)].into(),
                 ..Statistics::default()
             };
@@ -261,15 +283,18 @@ mod tests {
     }
 
     #[test]
-    fn under_the_consumer_protocol_only_repeated_requests_show_that_a_member_is_not_spare() {
-        for (protocol, retry_interval, is_reported) in [
-            ("classic", 1_000, true),
-            ("consumer", 1_000, false),
-            ("consumer", 3, true),
+    fn under_the_consumer_protocol_a_member_is_spare_only_if_its_heartbeats_are_accepted() {
+        for (protocol, heartbeats, retry_interval, is_reported) in [
+            ("classic", 1, 1_000, true),
+            ("consumer", 1, 1_000, false),
+            ("consumer", 1, 3, true),
+            ("consumer", 0, 1_000, true),
         ] {
             let (mut member, start) = (Member::healthy(protocol), Instant::now());
             member.assigned.clear();
             member.group.join_state = "init".to_owned();
+            member.broker.req = [("ApiVersion".to_owned(), 2)].into();
+            member.broker.tx = 2 + heartbeats;
             let mut problem = None;
             for second in 0..120 {
                 member.broker.txretries = 1 + second / retry_interval;

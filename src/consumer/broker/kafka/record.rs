@@ -21,6 +21,16 @@ pub(super) fn to_delivery(message: &OwnedMessage) -> RawDelivery {
     delivery
 }
 
+/// Estimates the memory that a record takes.
+pub(super) fn size_in_bytes(message: &OwnedMessage) -> usize {
+    let length = |bytes: Option<&[u8]>| bytes.map_or(0, <[u8]>::len);
+    let headers: usize = readable_headers(message)
+        .iter()
+        .map(|header| header.key.len() + length(header.value))
+        .sum();
+    size_of_val(message) + length(message.key()) + length(message.payload()) + headers
+}
+
 /// Offsets repeat in a topic that was truncated or created again, but the timestamps then differ.
 fn position_of(message: &OwnedMessage) -> String {
     let (topic, partition, offset) = (message.topic(), message.partition(), message.offset());

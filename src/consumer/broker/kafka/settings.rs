@@ -9,6 +9,20 @@ use super::stalls::SAMPLE_INTERVAL;
 /// The syslog level of errors, as the setting `log_level` takes it.
 const SYSLOG_ERROR: &str = "3";
 
+/// Settings that suit an application's own producer, but with which a dead letter could be refused,
+/// delayed beyond its time limit, or never confirmed.
+const IGNORED_FOR_DEAD_LETTERS: [&str; 8] = [
+    "transactional.id",
+    // These two conflict with settings that a consumer may have, such as `max.in.flight`.
+    "enable.idempotence",
+    "enable.gapless.guarantee",
+    "delivery.report.only.error",
+    "linger.ms",
+    "queue.buffering.max.ms",
+    "queue.buffering.max.kbytes",
+    "queue.buffering.max.messages",
+];
+
 /// The user's settings for librdkafka, on top of our defaults.
 #[derive(Clone)]
 pub(super) struct Settings(ClientConfig);
@@ -96,6 +110,9 @@ impl Settings {
     /// The settings of the producer of dead letters.
     pub(super) fn for_producer(&self) -> ClientConfig {
         let mut config = self.0.clone();
+        for name in IGNORED_FOR_DEAD_LETTERS {
+            config.remove(name);
+        }
         // Log only errors: the dead-letter producer would warn about every consumer-only setting.
         config.set("log_level", SYSLOG_ERROR);
         config.set_log_level(RDKafkaLogLevel::Error);

@@ -20,7 +20,7 @@ pub(super) struct Sample {
     /// the last record, it is also right after a restart, after a reset and after compaction.
     pub(super) positions: Vec<(Partition, i64)>,
     pub(super) ends: Answer,
-    /// Whether the consumer would take further records.
+    /// Whether the consumer has had room for every record since the previous sample.
     pub(super) has_room: bool,
 }
 
@@ -108,10 +108,11 @@ fn no_leader(partition: &Partition, error: &KafkaError) -> String {
 fn not_fetched(partition: &Partition, position: i64, end: i64) -> String {
     format!(
         "the consumer receives nothing from {partition}, although it is at offset {position} and \
-         the partition ends at offset {end}. If the topic was deleted and created again, stop all \
-         consumers of the group, and reset its offsets to the earliest before you start them \
-         again, because a restart alone can skip records. Otherwise, check the log of the \
-         partition's leader, and whether a quota throttles the consumer"
+         the partition ends at offset {end}. Check the network, whether a quota throttles the \
+         consumer, and whether the partition's leader responds. Only if the topic was deleted and \
+         created again, stop all consumers of the group and reset its offsets to the earliest, \
+         because a restart alone can then skip records. A reset delivers the whole topic again, \
+         so records that the inbox no longer remembers are processed twice"
     )
 }
 
@@ -171,6 +172,14 @@ mod tests {
             member.position = 0;
             assert_eq!(member.after(1), None);
         }
+    }
+
+    #[test]
+    fn a_reset_is_suggested_last_and_with_its_condition_and_its_risk() {
+        let problem = Member::at(25, 35).after(15).unwrap();
+        let advice = ["network", "quota", "Only if", "reset", "processed twice"];
+        let places = advice.map(|text| problem.find(text).unwrap());
+        assert!(places.is_sorted(), "{problem}");
     }
 
     #[test]

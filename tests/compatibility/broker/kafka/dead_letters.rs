@@ -52,3 +52,30 @@ async fn a_compacted_dead_letter_topic_causes_a_warning_at_the_start() {
         assert_eq!(count_warnings(&texts), warnings, "{policy}");
     }
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_settings_of_another_producer_do_not_keep_a_dead_letter_from_being_stored() {
+    let (mut broker, database) = (start().await, prepared().await);
+    for (name, value) in [
+        ("transactional.id", "billing"),
+        ("enable.idempotence", "true"),
+        ("enable.gapless.guarantee", "true"),
+        ("max.in.flight", "10"),
+        ("delivery.report.only.error", "true"),
+        ("linger.ms", "60000"),
+        ("queue.buffering.max.ms", "60000"),
+        ("queue.buffering.max.kbytes", "1"),
+    ] {
+        broker.config.set(name, value);
+    }
+    let without_id = Delivery::new(QUEUE, [b'x'; 2_000]);
+    broker.publish(&[without_id]).await;
+    consumer(&database.pool)
+        .run(broker.source().await, broker.drained(), work)
+        .await
+        .unwrap();
+
+    let mut dead = connected(broker.source_of(DEAD_LETTERS, QUEUE).await).await;
+    assert_eq!(dead_letter(&mut dead).await.payload.len(), 2_000);
+    dead.close().await;
+}

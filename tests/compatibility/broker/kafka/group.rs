@@ -9,17 +9,12 @@ use super::*;
 /// More in each partition than a consumer takes in while its handlers are busy.
 const BACKLOG: usize = 4_500;
 
-async fn start_with_backlog() -> Kafka {
+#[tokio::test]
+async fn handlers_that_take_long_do_not_cost_a_member_its_partitions() {
     let mut broker = start().await;
     broker.config.set("session.timeout.ms", "3000");
     broker.config.set("max.poll.interval.ms", "3000");
     broker.publish(&numbered(0..BACKLOG, BACKLOG)).await;
-    broker
-}
-
-#[tokio::test]
-async fn handlers_that_take_long_do_not_cost_a_member_its_partitions() {
-    let broker = start_with_backlog().await;
     let mut source = connected(broker.source().await).await;
     let mut positions = HashSet::new();
     for number in 0..BACKLOG {
@@ -38,11 +33,16 @@ async fn handlers_that_take_long_do_not_cost_a_member_its_partitions() {
 
 #[tokio::test]
 async fn a_partition_that_was_paused_when_it_left_is_consumed_when_it_comes_back() {
-    let broker = start_with_backlog().await;
+    let broker = start().await;
+    for partition in 0..PARTITIONS {
+        broker.send_all(partition, 0..2).await;
+        broker.send_oversized(partition, 2).await;
+    }
+    broker.publish(&numbered(9..BACKLOG, BACKLOG)).await;
     let mut first = connected(broker.source().await).await;
     let mut positions = HashSet::new();
     positions.extend(receive(&mut first, PATIENCE).await.unwrap().position);
-    tokio::time::sleep(Duration::from_secs(2)).await; // until it is paused
+    tokio::time::sleep(Duration::from_secs(4)).await; // until it is paused
     let mut second = connected(broker.source().await).await;
     receive(&mut second, PATIENCE)
         .await

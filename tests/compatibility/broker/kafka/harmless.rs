@@ -119,7 +119,7 @@ async fn backpressure_and_a_slow_handler_cause_no_pause() {
         let source = broker.source().await;
         consumer.run(source, script, handler).await.unwrap();
     };
-    // Only the second handler makes the source pause its partitions.
+    // The second handler finishes no message while the test lasts.
     tokio::join!(check(Duration::from_millis(300)), check(3 * PATIENCE));
 }
 

@@ -72,7 +72,10 @@ async fn backpressure_does_not_hide_a_damaged_record() {
     broker.config.set("auto.offset.reset", "latest");
     broker.commit(&[(0, 0), (1, 0), (2, 0)]).await;
     broker.send(1, "damaged", Some(b"amount=100")).await;
-    broker.publish(&numbered(0..9_000, 9_000)).await;
+    broker.publish(&numbered(0..4_500, 4_500)).await;
+    for partition in [0, 2] {
+        broker.send_oversized(partition, "oversized").await;
+    }
     damage(&broker, 1);
 
     // The backlog of another partition comes first, and makes the source pause its partitions.
@@ -147,6 +150,27 @@ async fn a_damaged_record_that_aborts_the_process_can_be_passed_without_the_chec
         let ids = "select string_agg(id, ' ' order by id) from work";
         assert_eq!(database.value::<String>(ids).await, "0 2");
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_error_for_a_batch_that_is_too_large_to_decompress_names_the_setting_that_helps() {
+    let (mut broker, database) = (start().await, prepared().await);
+    let mut config = broker.direct.clone();
+    config.set("compression.type", "zstd");
+    config.set("message.max.bytes", "4000000");
+    broker.producer = config.create().unwrap();
+    broker.send(0, 0, Some(&vec![0; 3_000_000])).await;
+
+    broker.config.set("fetch.max.bytes", "1000000");
+    broker.config.set("receive.message.max.bytes", "2000000");
+    let error = refusal(consumer(&database.pool), broker.source().await).await;
+    assert!(error.contains("raise receive.message.max.bytes"), "{error}");
+
+    broker.config.set("receive.message.max.bytes", "9000000");
+    consumer(&database.pool)
+        .run(broker.source().await, worked(&database, 1), work)
+        .await
+        .unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread")]
