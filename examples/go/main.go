@@ -18,6 +18,8 @@ import (
 	"log/slog"
 	"os"
 	"os/signal"
+	"slices"
+	"strconv"
 	"strings"
 	"syscall"
 	"time"
@@ -33,10 +35,15 @@ import (
 const maxBatchSize = 200
 
 const (
-	retryDelay    = time.Second
-	commitTimeout = 5 * time.Second
-	maxTextBytes  = 200
+	retryDelay         = time.Second
+	transactionTimeout = 10 * time.Second
+	commitTimeout      = 5 * time.Second
+	maxTextBytes       = 200
 )
+
+// beginSQL lets the server end a transaction that this consumer has abandoned, whose locks would
+// block the retry. The limit is longer than transactionTimeout.
+const beginSQL = "begin; set local idle_in_transaction_session_timeout = '15s'"
 
 // claimSQL records a batch of ids, and returns the position of each new one, counted from 1.
 // Sorting the ids prevents a deadlock between two batches.
@@ -52,7 +59,7 @@ const claimSQL = `
 type order struct {
 	EventID  string `json:"-"`
 	Customer string `json:"customer"`
-	Cents    int64  `json:"cents"`
+	Cents    *int64 `json:"cents"` // nil if it is missing
 }
 
 type consumer struct {
@@ -124,10 +131,11 @@ func (c consumer) handle(ctx context.Context, records []*kgo.Record) error {
 		orders = append(orders, parsed)
 	}
 
-	// Never give up after a database error, because that would lose the orders. If a rebalance
-	// cannot wait, the group moves on without this member, and the inbox skips what is repeated.
+	// Never go on after a database error, because the next commit of offsets would skip the orders.
+	// If a rebalance cannot wait, the group moves on without this member, and the inbox skips what
+	// is repeated. With a UUIDv7 inbox, an id that it rejects would be retried here for ever.
 	for len(orders) > 0 {
-		err := pgx.BeginFunc(ctx, c.pool, func(tx pgx.Tx) error { return bill(ctx, tx, orders) })
+		err := c.billInTransaction(ctx, orders)
 		if err == nil {
 			break
 		}
@@ -148,6 +156,15 @@ func (c consumer) handle(ctx context.Context, records []*kgo.Record) error {
 	return nil
 }
 
+// billInTransaction has a deadline, because a connection can fall silent after a failover.
+func (c consumer) billInTransaction(ctx context.Context, orders []order) error {
+	ctx, cancel := context.WithTimeout(ctx, transactionTimeout)
+	defer cancel()
+	return pgx.BeginTxFunc(ctx, c.pool, pgx.TxOptions{BeginQuery: beginSQL}, func(tx pgx.Tx) error {
+		return bill(ctx, tx, orders)
+	})
+}
+
 // bill creates an invoice for each new order. The transaction must commit even if all orders are
 // duplicates, or their retention period does not start again.
 func bill(ctx context.Context, tx pgx.Tx, orders []order) error {
@@ -164,7 +181,7 @@ func bill(ctx context.Context, tx pgx.Tx, orders []order) error {
 	var batch pgx.Batch
 	for _, position := range positions {
 		o := orders[position-1]
-		batch.Queue("insert into invoices (customer, cents) values ($1, $2)", o.Customer, o.Cents)
+		batch.Queue("insert into invoices (customer, cents) values ($1, $2)", o.Customer, *o.Cents)
 	}
 	if err := tx.SendBatch(ctx, &batch).Close(); err != nil {
 		return fmt.Errorf("creating the invoices: %w", err)
@@ -176,6 +193,9 @@ func parse(record *kgo.Record) (order, error) {
 	var o order
 	if err := json.Unmarshal(record.Value, &o); err != nil {
 		return order{}, fmt.Errorf("parsing the value: %w", err)
+	}
+	if o.Cents == nil {
+		return order{}, errors.New("the field cents is missing")
 	}
 	for _, header := range record.Headers {
 		if header.Key == "event-id" {
@@ -198,7 +218,12 @@ func isStorable(text string) bool {
 func (c consumer) deadLetter(ctx context.Context, record *kgo.Record, cause error) error {
 	slog.Warn("malformed record",
 		"partition", record.Partition, "offset", record.Offset, "error", cause)
-	letter := &kgo.Record{Key: record.Key, Value: record.Value, Headers: record.Headers}
+	headers := slices.Concat(record.Headers, []kgo.RecordHeader{
+		{Key: "dlt-cause", Value: []byte(cause.Error())},
+		{Key: "dlt-partition", Value: []byte(strconv.Itoa(int(record.Partition)))},
+		{Key: "dlt-offset", Value: []byte(strconv.FormatInt(record.Offset, 10))},
+	})
+	letter := &kgo.Record{Key: record.Key, Value: record.Value, Headers: headers}
 	if err := c.kafka.ProduceSync(ctx, letter).FirstErr(); err != nil {
 		return fmt.Errorf("sending a dead letter: %w", err)
 	}

@@ -98,14 +98,46 @@ impl Shop {
         }
         adoption.await.unwrap().success().stderr
     }
+
+    /// Publishes malformed orders, and checks that each dead letter has its cause and its offset.
+    async fn assert_malformed_orders_become_dead_letters(&self) {
+        let source = self.broker.source_of("orders-dlt", "orders").await;
+        let mut dead = connected(source).await;
+        for (id, payload, cause) in [
+            (b"a", "{", "value"),
+            (b"b", r#"{"customer": "ada"}"#, "cents"),
+            (b"c", r#"{"customer": "ada", "cents": null}"#, "cents"),
+            (b"d", r#"{"customer": "ada", "cents": 9.99}"#, "cents"),
+            (b"\xff", r#"{"customer": "ada", "cents": 0}"#, "event-id"),
+        ] {
+            let order = Delivery::new("orders", payload).with_header("event-id", *id);
+            self.broker.publish(&[order]).await;
+            let letter = dead_letter(&mut dead).await;
+            assert_eq!(letter.payload, payload.as_bytes());
+
+            let of_spring = letter.header("kafka_dlt-exception-message");
+            let reason = letter.header("dlt-cause").or(of_spring).unwrap();
+            assert!(reason.contains(cause), "{reason}");
+            let mut headers = letter.headers.iter();
+            assert!(headers.any(|(name, _)| name.ends_with("-offset")));
+        }
+        dead.close().await;
+    }
+
+    async fn assert_each_order_is_billed_once(&mut self) {
+        self.broker.direct.set("group.id", "billing");
+        self.broker.drained().await;
+        let count = "select count(*) from invoices";
+        let invoices: i64 = self.scenario.app.value(count).await;
+        assert_eq!(invoices, self.orders as i64);
+    }
 }
 
 /// Returns what the adoption has printed.
-async fn bills_each_order_once(program: &str, arguments: &[String]) -> String {
-    let mut shop = Shop::open().await;
+async fn bills_each_order_once(shop: &mut Shop, program: &str, arguments: &[String]) -> String {
     let start = |shop: &Shop| Child::start(program, arguments, &shop.broker, &shop.scenario.app);
     shop.publish(100).await;
-    let mut consumer = start(&shop);
+    let mut consumer = start(shop);
     shop.wait_for_invoices().await;
 
     let adoption = shop.adopt().await;
@@ -127,46 +159,50 @@ async fn bills_each_order_once(program: &str, arguments: &[String]) -> String {
     consumer.ended().await;
     drop(lock);
 
-    // The next one meets an error that outlasts the ten attempts of spring-kafka's default handler,
-    // and two malformed records.
+    // The next one meets an error that outlasts the ten attempts of spring-kafka's default handler.
     let fail = format!(
         "create sequence attempts; alter table invoices add constraint fail
          check (cents <> {} or nextval('attempts') > 11) not valid",
         shop.orders - 1
     );
     shop.scenario.app.execute(&fail).await;
-    let malformed = Delivery::new("orders", "{").with_header("event-id", "malformed");
-    let binary_id = Delivery::new("orders", r#"{"customer": "ada", "cents": 0}"#)
-        .with_header("event-id", vec![0xff]);
-    shop.broker.publish(&[malformed, binary_id]).await;
-    let _consumer = start(&shop);
+    let _consumer = start(shop);
     shop.scenario
         .wait_for("select from attempts where is_called")
         .await;
     shop.wait_for_invoices().await;
 
-    let source = shop.broker.source_of("orders-dlt", "orders").await;
-    let mut dead = connected(source).await;
-    let letters = [dead_letter(&mut dead).await, dead_letter(&mut dead).await];
-    assert!(letters.iter().any(|letter| letter.payload == b"{"));
-    dead.close().await;
-    shop.broker.direct.set("group.id", "billing");
-    shop.broker.drained().await;
-    let invoices: i64 = shop
-        .scenario
-        .app
-        .value("select count(*) from invoices")
-        .await;
-    assert_eq!(invoices, shop.orders as i64);
+    shop.assert_malformed_orders_become_dead_letters().await;
+    shop.assert_each_order_is_billed_once().await;
     adoption
 }
 
+/// The connection falls silent after a claim, and the server keeps its transaction open.
+async fn outlives_a_silent_connection(shop: &mut Shop, program: &str) {
+    let database = &shop.scenario.app;
+    let port = database.pool.connect_options().get_port();
+    let proxy = Proxy::start(port).await;
+    proxy.swallow_answer_to("insert into invoices");
+    let url = database
+        .url
+        .replace(&format!(":{port}"), &format!(":{}", proxy.port));
+    let arguments = [format!("DATABASE_URL={url}"), program.to_owned()];
+    let consumer = Child::start("env", &arguments, &shop.broker, database);
+
+    shop.publish(1).await;
+    let has_given_up = async || consumer.output().find("cannot bill a batch");
+    eventually("a warning", has_given_up).await;
+    shop.assert_each_order_is_billed_once().await;
+}
+
 #[tokio::test]
-async fn the_go_example_bills_each_order_once_through_an_adoption_a_midnight_and_a_kill() {
+async fn the_go_example_bills_each_order_once_through_an_adoption_a_midnight_and_outages() {
     let folder = build("go", r#"test -z "$(gofmt -l .)"; go build; go vet"#).await;
     let program = folder.path().join("billing");
-    let adoption = bills_each_order_once(program.to_str().unwrap(), &[]).await;
+    let (mut shop, program) = (Shop::open().await, program.to_str().unwrap());
+    let adoption = bills_each_order_once(&mut shop, program, &[]).await;
     assert!(!adoption.contains("WARNING"), "{adoption}");
+    outlives_a_silent_connection(&mut shop, program).await;
 }
 
 #[tokio::test]
@@ -174,6 +210,6 @@ async fn the_spring_example_bills_each_order_once_through_an_adoption_a_midnight
     let folder = build("spring", "mvn --batch-mode --quiet package").await;
     let jar = folder.path().join("target/billing.jar");
     let arguments = ["-XX:TieredStopAtLevel=1", "-jar", jar.to_str().unwrap()].map(String::from);
-    let adoption = bills_each_order_once("java", &arguments).await;
+    let adoption = bills_each_order_once(&mut Shop::open().await, "java", &arguments).await;
     assert!(adoption.contains("connected through JDBC"), "{adoption}");
 }

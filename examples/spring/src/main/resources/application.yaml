@@ -1,6 +1,9 @@
 spring:
   datasource:
     url: ${JDBC_DATABASE_URL}
+  jackson:
+    # Otherwise an order of 9.99 cents would be billed as 9.
+    deserialization.accept-float-as-int: false
   jpa:
     # With create or create-drop, Hibernate would replace the inbox with an ordinary table.
     hibernate.ddl-auto: validate

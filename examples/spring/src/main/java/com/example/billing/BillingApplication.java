@@ -23,7 +23,8 @@ public class BillingApplication {
 
     /**
      * Sends a malformed record to the dead-letter topic, and retries after any other error without
-     * a limit. Spring's default handler skips a record after ten attempts, which loses it.
+     * a limit. Spring's default handler skips a record after ten attempts, which loses it. With a
+     * UUIDv7 inbox, an id that it rejects would be retried for ever.
      */
     @Bean
     DefaultErrorHandler errorHandler(KafkaOperations<?, ?> kafka) {

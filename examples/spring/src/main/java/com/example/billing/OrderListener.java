@@ -14,7 +14,7 @@ import tools.jackson.databind.json.JsonMapper;
 @Component
 class OrderListener {
 
-    record Order(String customer, long cents) {}
+    record Order(String customer, Long cents) {}
 
     private static final int MAX_TEXT_LENGTH = 200;
 
@@ -44,9 +44,13 @@ class OrderListener {
             if (order == null || !isStorable(order.customer())) {
                 throw new MalformedRecordException("The customer is missing or invalid");
             }
+            if (order.cents() == null) {
+                throw new MalformedRecordException("The field cents is missing");
+            }
             return order;
         } catch (JacksonException error) {
-            throw new MalformedRecordException("The value is not an order", error);
+            throw new MalformedRecordException(
+                    "The value is not an order: " + error.getMessage(), error);
         }
     }
 
