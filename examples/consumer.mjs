@@ -6,7 +6,7 @@ import pg from "pg";
 
 const CLAIM = "insert into inbox (message_id, topic) values ($1, $2) on conflict do nothing";
 
-/** Does the work of a message once. Acknowledge the message unless this throws. */
+/** Does the work of a message once. If this throws, retry or exit. Otherwise acknowledge. */
 async function processMessage(pool, messageId, topic, work) {
   const client = await pool.connect();
   try {

@@ -15,7 +15,7 @@ CLAIM = "insert into inbox (message_id, topic) values (%s, %s) on conflict do no
 
 
 def process(connection, message_id, topic, work):
-    """Does the work of a message once. Acknowledge the message unless this raises."""
+    """Does the work of a message once. If this raises, retry or exit. Otherwise acknowledge."""
     with connection.transaction():
         is_new = connection.execute(CLAIM, (message_id, topic)).rowcount == 1
         if is_new:

@@ -32,7 +32,7 @@
 //! match result.await {
 //!     Ok(_processed_or_duplicate) => { /* Acknowledge the message. */ }
 //!     Err(error) if error.disposition() == Disposition::Reject => { /* Dead-letter it. */ }
-//!     Err(_) => { /* Do not acknowledge it, so that it is delivered again. */ }
+//!     Err(_) => { /* Retry this message, or exit. Do not just go on to the next one. */ }
 //! }
 //! # Ok(())
 //! # }

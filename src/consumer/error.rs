@@ -45,7 +45,7 @@ impl Error {
     }
 
     /// Returns what your code should do with the message that failed. Never acknowledge that
-    /// message as processed.
+    /// message as processed, and on Kafka commit no later offset until it is finished.
     #[must_use]
     pub fn disposition(&self) -> Disposition {
         Disposition::of(self.kind)

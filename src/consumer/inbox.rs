@@ -205,8 +205,8 @@ impl Inbox {
     ///
     /// # Errors
     /// Returns an error if the message was not processed, or if the outcome of the commit is
-    /// unknown. Do not acknowledge the message. [`Error::disposition`] tells you what to do
-    /// instead.
+    /// unknown. Do not acknowledge the message, and on Kafka do not go on to the next record, whose
+    /// commit would skip this one. [`Error::disposition`] tells you what to do instead.
     ///
     /// # Examples
     /// The handler can borrow variables, and the returned future can be spawned. If the closure
@@ -262,7 +262,8 @@ impl Inbox {
     ///
     /// # Errors
     /// The result for a message is an error if that message was not processed, or if the outcome of
-    /// the commit is unknown. Acknowledge only the messages whose result is `Ok`.
+    /// the commit is unknown. Acknowledge only the messages whose result is `Ok`. On Kafka, a
+    /// commit also covers all earlier records, so first retry or dead-letter the failed ones.
     ///
     /// If one of the messages may have caused a failure, the batch is split in half, and each half
     /// is retried separately. This is repeated until only the message at fault fails, and the
@@ -281,7 +282,7 @@ impl Inbox {
     ///     anyhow::Ok(())
     /// });
     /// for (message, result) in messages.iter().zip(results.await) {
-    ///     // Acknowledge the message if its result is `Ok`.
+    ///     // Acknowledge the message if its result is `Ok`. On Kafka, stop at the first error.
     /// }
     /// # }
     /// ```

@@ -42,8 +42,8 @@ pub enum ErrorKind {
     Postponed,
     /// The connection was lost during COMMIT, so the transaction may or may not have committed.
     ///
-    /// Do not acknowledge the message. If the transaction did commit, the next delivery is skipped
-    /// as a duplicate.
+    /// Retry the message before you acknowledge it. If the transaction did commit, the retry is
+    /// skipped as a duplicate.
     CommitUnknown,
     /// The database cannot be reached, does not accept writes, or is overloaded.
     Unavailable,
@@ -108,14 +108,13 @@ impl ErrorKind {
             }
             Self::Locked => {
                 "another transaction is processing this message, or holds a lock that is needed to \
-                 process it; do not acknowledge the message"
+                 process it; the message must be retried"
             }
             Self::Conflict => "the transaction conflicted with a concurrent transaction",
             Self::Postponed => "the handler postponed the message",
             Self::CommitUnknown => {
-                "the connection was lost during COMMIT, so the outcome is unknown; do not \
-                 acknowledge the message; if the commit succeeded, the next delivery is skipped as \
-                 a duplicate"
+                "the connection was lost during COMMIT, so the outcome is unknown; the message \
+                 must be retried, and is skipped as a duplicate if the commit succeeded"
             }
             Self::Unavailable => "the database is not available",
             Self::Refused => "cannot log in to the database",

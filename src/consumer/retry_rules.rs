@@ -16,11 +16,15 @@ use super::kind::ErrorKind;
 /// What your code should do with a message after an error, as returned by
 /// [`Error::disposition`](super::Error::disposition).
 ///
+/// **On Kafka, retry the same record or exit.** Kafka has no negative acknowledgement: if you go on
+/// to the next record, the commit of its offset skips the failed one, which is then lost.
+///
 /// Each variant lists the kinds of error that lead to it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 pub enum Disposition {
-    /// Do not acknowledge the message, and let the broker redeliver it after a delay.
+    /// Process the same message again after a delay, and do not acknowledge it until then. On
+    /// RabbitMQ or NATS, you can send a negative acknowledgement instead.
     ///
     /// - [`ErrorKind::Handler`]
     /// - [`ErrorKind::Database`]
@@ -35,8 +39,8 @@ pub enum Disposition {
     ///
     /// - [`ErrorKind::Rejected`]
     Reject,
-    /// Keep the message without acknowledging it, and stop consuming for a while. The message
-    /// itself is probably not the cause of the error.
+    /// Stop consuming for a while, and then process the same message again. The message itself
+    /// is probably not the cause of the error.
     ///
     /// - [`ErrorKind::Blocked`]
     /// - [`ErrorKind::NoPartition`]

@@ -292,7 +292,8 @@ async fn roll_back(connection: &mut PgConnection) -> sqlx::Result<()> {
 ///
 /// # Errors
 /// Returns an error if the transaction was not committed, or if its outcome is unknown
-/// ([`ErrorKind::CommitUnknown`]). In both cases, do not acknowledge the message.
+/// ([`ErrorKind::CommitUnknown`]). In both cases, retry the message or exit, and do not acknowledge
+/// it. On Kafka, the commit of a later record would skip it.
 pub async fn commit(mut transaction: Transaction<'static, Postgres>) -> Result<(), Error> {
     send_commit(&mut transaction, COMMIT.to_owned()).await
 }

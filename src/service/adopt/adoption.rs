@@ -3,6 +3,8 @@
 
 use std::time::Duration;
 
+use chrono::{DateTime, Utc};
+
 use super::{
     breaking_statements::{Search, Visibility},
     choose_key::choose_key,
@@ -16,12 +18,16 @@ use super::{
     traffic::{Confirmation, Traffic},
     watch::{self, Watch},
 };
-use crate::service::{
-    error::{Error, Result},
-    inbox::{Identifier, Parent, QualifiedName, Settings},
-    inspect::check_layout,
-    postgres::{Session, Store, catalog, run_lock, store},
-    run::{Context, command::Command},
+use crate::{
+    clock,
+    service::{
+        error::{Error, Result},
+        format,
+        inbox::{Identifier, Parent, QualifiedName, Settings},
+        inspect::check_layout,
+        postgres::{Session, Store, catalog, run_lock, store},
+        run::{Context, command::Command},
+    },
 };
 
 pub(crate) struct Adoption {
@@ -42,6 +48,8 @@ pub(crate) struct Adoption {
     pub(crate) accepts_differences: bool,
     /// How long to watch the consumers first. `None` for the default, and zero for not at all.
     pub(crate) watch: Option<Duration>,
+    /// When [`Self::apply`] began to change the table. Even its first step can make consumers fail.
+    pub(crate) began_at: Option<DateTime<Utc>>,
 }
 
 impl Adoption {
@@ -102,13 +110,14 @@ impl Adoption {
     /// `progress` gets a line when each of these begins, and `on_converted` gets the plan of the
     /// last step as soon as the table is an inbox.
     pub(crate) async fn apply(
-        &self,
+        &mut self,
         session: &mut Session,
         progress: impl Fn(&str),
         on_converted: impl FnOnce(&AdoptionPlan),
     ) -> Result<()> {
         let traffic = self.observe(session, &progress).await?;
         let table = catalog::table(session, &self.name).await?;
+        self.began_at = self.must_replace(&table).then(clock::now);
         if let Some(plan) = self.apply_steps(session, &table, &progress).await? {
             on_converted(&plan);
         }
@@ -127,6 +136,21 @@ impl Adoption {
         self.base_command()
             .with("adopt --undo")
             .with_inbox(&self.name)
+    }
+
+    /// What to do if the consumers fail with the new inbox.
+    pub(crate) fn recovery_advice(&self, has_undo: bool) -> String {
+        let mut text = String::from(
+            "If inserts fail, stop the consumers first, because on Kafka their next commit can \
+             skip the failed messages. Then correct them",
+        );
+        if has_undo {
+            text += &format!(", or convert the inbox back with {}", self.undo_command());
+        }
+        if let Some(began_at) = self.began_at {
+            text += &format!(". The conversion began at {}", format::timestamp(began_at));
+        }
+        text + ". To replay skipped messages, see \"If inserts fail\" in docs/adopting.md."
     }
 
     /// Takes the adoption lock, and watches the consumers. Returns what the watch has seen, or
@@ -238,16 +262,10 @@ impl Adoption {
             wait.as_secs()
         );
 
-        let mut hint = String::from("Check your consumers' logs for errors. Then ");
         // A UUIDv7 inbox has no undo.
-        if inbox.is_guarded() {
-            hint += &format!(
-                "either convert the inbox back immediately with {}, or ",
-                self.undo_command()
-            );
-        }
-        hint += &format!(
-            "correct the consumers and run {}",
+        let hint = format!(
+            "Check your consumers' logs for errors. {} If you keep the inbox, run {}",
+            self.recovery_advice(inbox.is_guarded()),
             self.base_command().with("run")
         );
         Error::refused(message, hint)

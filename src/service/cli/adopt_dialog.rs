@@ -60,7 +60,7 @@ pub(super) async fn ask_and_adopt(
     context: &Context,
     options: &Adopt,
 ) -> Result<(Adoption, AdoptionPlan)> {
-    let adoption = prepare_adoption(context, options).await?;
+    let mut adoption = prepare_adoption(context, options).await?;
     let plan = plan_adoption(&adoption).await?;
     let answer = readiness_text(&adoption, &plan) + "\n" + &plan.report.findings_text();
     if !plan.report.is_ready() {
@@ -121,9 +121,8 @@ pub(super) fn next_steps(adoption: &Adoption, snapshot: &Snapshot) -> String {
     if is_guarded {
         text += &format!(
             "Now restart one consumer and check that it commits a new message, because some \
-             libraries read the table's definition only when they start.\n\
-             To convert the inbox back to an ordinary table, run {}.\n",
-            adoption.undo_command()
+             libraries read the table's definition only when they start.\n{}\n",
+            adoption.recovery_advice(is_guarded)
         );
     }
     text + &texts::next_steps(&snapshot.inboxes, &adoption.context)
@@ -213,6 +212,7 @@ async fn prepare_adoption(context: &Context, options: &Adopt) -> Result<Adoption
         ignores_statements: options.ignore_statements,
         accepts_differences: options.accept_differences,
         watch: options.watch,
+        began_at: None,
         context: context.clone(),
     })
 }

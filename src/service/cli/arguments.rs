@@ -306,7 +306,7 @@ pub(super) struct Adopt {
     pub(super) sql: bool,
 
     /// Convert the inbox back to an ordinary table, with all of its rows. You can do this at any
-    /// time.
+    /// time. If inserts are failing, stop the consumers first, or they can skip messages.
     #[arg(long)]
     pub(super) undo: bool,
 

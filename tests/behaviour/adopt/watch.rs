@@ -489,6 +489,12 @@ async fn inserts_that_stop_with_the_adoption_are_an_error_that_offers_the_way_ba
     let consumer = Consumer::start(&scenario, statement).await;
     let output = adopt(&scenario, &["--ignore-statements", "--watch=3s"]).await;
     output.fails(1, "its inserts have stopped");
+    output.fails(1, "stop the consumers first");
+    let (_, rest) = output.stderr.split_once("conversion began at ").unwrap();
+    let (began_at, _) = rest.split_once('.').unwrap();
+    let is_recent = format!("select '{began_at}' between now() - interval '5 min' and now()");
+    assert!(scenario.admin.value::<bool>(&is_recent).await, "{began_at}");
+
     let way_back = output
         .stderr
         .split('`')

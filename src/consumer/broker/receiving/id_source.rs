@@ -52,7 +52,8 @@ impl IdSource {
     ///
     /// Such an id detects a redelivery by the broker, but not a message that the producer has sent
     /// twice. Offsets and sequence numbers repeat if a topic or a stream is created again, so the
-    /// position also contains the message's timestamp.
+    /// position also contains the message's timestamp. If a new topic repeats the timestamps too,
+    /// its messages are skipped as duplicates.
     #[must_use]
     pub fn position() -> Self {
         Self::custom(|delivery| MessageId::new(delivery.position.as_deref()?).ok())
