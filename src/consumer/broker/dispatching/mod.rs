@@ -2,6 +2,7 @@
 //! acknowledged.
 
 pub(super) mod dispatcher;
+mod handlers;
 pub(super) mod progress;
 pub(super) mod queue;
 pub(super) mod span;

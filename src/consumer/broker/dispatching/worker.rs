@@ -5,9 +5,9 @@ use std::{collections::BTreeMap, sync::Mutex, time::Duration};
 
 use tokio::time::{Instant, sleep, timeout};
 use tokio_util::sync::CancellationToken;
-use tracing::{Instrument, Span};
+use tracing::Span;
 
-use super::{progress::Progress, queue::Held, span};
+use super::{handlers::Handlers, progress::Progress, queue::Held, span};
 use crate::consumer::{
     BoxError, Error, ErrorKind, HandlerTransaction, Message, MessageId,
     backoff::Backoff,
@@ -15,7 +15,6 @@ use crate::consumer::{
     broker::{
         delivery::Delivery,
         health::{Health, Problem},
-        panics,
         receiving::admission,
         retrying::{
             dead_letter,
@@ -24,14 +23,14 @@ use crate::consumer::{
             pause::{Attempt, Pause},
             retry_limits::Decision,
         },
-        settings::{HandlerKind, Settings},
+        settings::Settings,
         source::Receipt,
         timeouts::{self, ANSWER_TIMEOUT},
     },
     inbox::Committed,
     lock,
     retry_rules::Blame,
-    transaction::{Lease, SharedConnection},
+    transaction::Lease,
 };
 
 /// The pause after a database failure, so that waiting messages do not flood it with connections.
@@ -212,16 +211,7 @@ impl Worker<'_> {
         F: Future<Output = Result<(), BoxError>>,
     {
         let messages = inbox_rows(batch)?;
-        let mut handlers = Handlers {
-            kind: self.settings.handler_kind,
-            numbers: batch.iter().map(|held| held.number).collect(),
-            system: self.system,
-            spans,
-            started_at: Instant::now(),
-            limit: self.settings.timeout,
-            has_claimed: false,
-            running: Vec::new(),
-        };
+        let mut handlers = Handlers::new(self.settings, self.system, batch, spans);
         let handle =
             |connection, new_indexes| handlers.run(connection, deliveries, new_indexes, handler);
         let transaction = self.settings.inbox.transact(lease, &messages, handle);
@@ -491,84 +481,6 @@ impl Worker<'_> {
         tracing::error!(id, topic, position, %reason, "moved a message to the dead-letter queue");
         self.settings.inbox.metrics.record_dead_letter(reason.kind);
         Ending::Settled(None)
-    }
-}
-
-/// Calls the handler for the new messages of one transaction.
-struct Handlers<'a> {
-    kind: HandlerKind,
-    /// The place of each message in the order of arrival.
-    numbers: Vec<u64>,
-    system: &'static str,
-    spans: &'a [Span],
-    started_at: Instant,
-    /// The time that all handlers have together.
-    limit: Duration,
-    /// Whether the insert into the inbox has succeeded.
-    has_claimed: bool,
-    /// The indexes of the messages of the call that is running. They stay if that call fails.
-    running: Vec<usize>,
-}
-
-impl Handlers<'_> {
-    /// Runs the handler for the new messages, and returns their number. `new_indexes` is in
-    /// ascending order.
-    async fn run<F>(
-        &mut self,
-        connection: SharedConnection,
-        deliveries: Vec<Delivery>,
-        mut new_indexes: Vec<usize>,
-        handler: impl FnOnce(HandlerTransaction, Vec<Delivery>) -> F + Clone,
-    ) -> Result<usize, Error>
-    where
-        F: Future<Output = Result<(), BoxError>>,
-    {
-        self.has_claimed = true;
-        span::record_duplicates(self.spans, &new_indexes);
-
-        let call_size = match self.kind {
-            HandlerKind::PerMessage => 1,
-            HandlerKind::PerBatch => {
-                // The queue has grouped the messages by their ordering key.
-                new_indexes.sort_by_key(|index| self.numbers[*index]);
-                deliveries.len()
-            }
-        };
-        let mut unhandled: Vec<_> = deliveries.into_iter().map(Some).collect();
-        for indexes in new_indexes.chunks(call_size) {
-            indexes.clone_into(&mut self.running);
-            let deliveries = indexes
-                .iter()
-                .filter_map(|index| unhandled[*index].take())
-                .collect();
-            let handler = handler.clone();
-            let limit = self.limit;
-            let time_left = limit.saturating_sub(self.started_at.elapsed());
-            connection
-                .clone()
-                .run_handler(move |transaction| {
-                    // The call is inside the future, so that its panic is caught too.
-                    let handling = async move { handler(transaction, deliveries).await };
-                    catch_panic_or_timeout(time_left, limit, handling)
-                })
-                .instrument(span::for_call(self.system, self.spans, indexes))
-                .await?;
-        }
-
-        self.running.clear();
-        Ok(new_indexes.len())
-    }
-}
-
-/// Turns a handler's panic, or the end of its time, into an error.
-async fn catch_panic_or_timeout(
-    time_left: Duration,
-    limit: Duration,
-    handling: impl Future<Output = Result<(), BoxError>>,
-) -> Result<(), BoxError> {
-    match timeout(time_left, panics::catch_async(handling)).await {
-        Ok(result) => result.flatten(),
-        Err(_) => Err(timeouts::TimeLimitExceeded(limit).into()),
     }
 }
 
