@@ -1,6 +1,8 @@
 //! The contract of the HTTP interface.
 
+mod abandoned;
 mod access;
+mod openapi;
 
 use chrono::{DateTime, Utc};
 use reqwest::Response;

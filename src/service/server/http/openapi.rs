@@ -1,5 +1,6 @@
 //! The parts of the OpenAPI document that all endpoints share. Each handler describes the rest.
 
+use axum::http::StatusCode;
 use utoipa::{
     OpenApi as _,
     openapi::{
@@ -68,8 +69,8 @@ pub(super) fn for_all_databases(mut document: OpenApi) -> OpenApi {
     document
 }
 
-/// Gives each operation what its handler does not declare: the response with an [`ApiError`], and a
-/// list of parameters, even if that is empty.
+/// Gives each operation what its handler does not declare: the response with an [`ApiError`], a
+/// description of each response, and a list of parameters, even if that is empty.
 fn complete_operations(document: &mut OpenApi) {
     let schema = Ref::from_schema_name("ApiError");
     let error = ResponseBuilder::new()
@@ -79,6 +80,11 @@ fn complete_operations(document: &mut OpenApi) {
 
     for operation in operations_mut(document) {
         let responses = &mut operation.responses.responses;
+        for (code, response) in responses.iter_mut() {
+            if let (Ok(status), RefOr::T(response)) = (code.parse::<StatusCode>(), response) {
+                response.description = status.canonical_reason().unwrap_or(code).into();
+            }
+        }
         responses.insert("default".into(), error.clone().into());
         operation.parameters.get_or_insert_default();
     }
