@@ -181,7 +181,7 @@ async fn database_for(server: &Server, language: &str, snippet: &str) -> Databas
                  create table processed_events (event_id text primary key)",
             )
             .await;
-    } else if ["sh", "console", "sql", "toml"].contains(&language)
+    } else if ["sh", "sql", "toml"].contains(&language)
         && !["create table inbox", "inboxd init"]
             .iter()
             .any(|own| snippet.contains(own))
@@ -191,6 +191,9 @@ async fn database_for(server: &Server, language: &str, snippet: &str) -> Databas
             .run()
             .await
             .success();
+    }
+    if snippet.contains("set status") {
+        database.execute("alter table inbox add status text").await;
     }
     if snippet.contains("from backup") {
         database.execute("create table backup (like inbox)").await;
@@ -202,10 +205,6 @@ async fn database_for(server: &Server, language: &str, snippet: &str) -> Databas
 fn runner(language: &str, snippet: String) -> (&'static str, String) {
     match language {
         "sh" => ("bash -euo pipefail", format!("{SERVE}{snippet}")),
-        "console" => {
-            let command = snippet.lines().next().unwrap()[2..].to_owned();
-            ("bash -euo pipefail", command)
-        }
         "rust" => ("cat", snippet), // a documentation test compiles it
         "text" => ("cat", snippet), // it is output, and not a command
         // The bare name of a command stands for any use of it.
@@ -286,11 +285,16 @@ async fn every_command_and_snippet_works() {
         .execute("create role inboxd login; create role orders login")
         .await;
     let mut unused = BTreeSet::from(NOT_RUN.map(|(text, _)| text));
-    // `orms.rs`, `tutorial.rs`, `tests/deployments` and `neighbours` run these pages' snippets.
+    // `orms.rs`, `guides.rs`, `tests/deployments` and `neighbours` run these pages' snippets.
     let run_elsewhere = ["orms.md", "tutorial.md", "installing.md", "replication.md"];
     let is_run_here = |page: &&PathBuf| !run_elsewhere.iter().any(|name| page.ends_with(name));
     for page in pages(false).iter().filter(is_run_here) {
         for (language, mut snippet) in snippets(&std::fs::read_to_string(page).unwrap()) {
+            if language == "console" {
+                let is_guide = page.ends_with("README.md") || page.ends_with("http-api.md");
+                assert!(is_guide, "`guides.rs` does not run {}", page.display());
+                continue;
+            }
             unused.retain(|text| !snippet.contains(text));
             for (text, _) in NOT_RUN {
                 snippet = snippet.replace(text, "");
@@ -301,13 +305,6 @@ async fn every_command_and_snippet_works() {
                 "user:password@host",
                 &format!("postgres@127.0.0.1:{}", server.port),
             );
-            let expected = snippet
-                .lines()
-                .filter(|line| language == "console" && !line.starts_with(['$', '…']));
-            let expected: Vec<_> = expected
-                .flat_map(|line| line.split('…'))
-                .map(|part| part.trim().to_owned())
-                .collect();
             let (command, input) = runner(&language, snippet);
             let output = run_in_shell(&server, &database, command, &input).await;
             let errors = String::from_utf8_lossy(&output.stderr);
@@ -316,10 +313,6 @@ async fn every_command_and_snippet_works() {
                 "{}:\n{input}\n{errors}",
                 page.display()
             );
-            let text = String::from_utf8_lossy(&output.stdout);
-            expected.iter().for_each(|line| {
-                assert!(text.contains(line), "{}: {line}\n{text}", page.display())
-            });
         }
     }
     assert!(unused.is_empty(), "no longer in the documents: {unused:?}");

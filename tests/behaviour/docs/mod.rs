@@ -2,5 +2,6 @@
 
 mod dependencies;
 mod reference;
+mod replacements;
 mod replay;
 mod structure;

@@ -8,7 +8,7 @@ use uuid::Uuid;
 use crate::support::scenario::{Scenario, commit, message_id};
 
 /// The SQL blocks in one section of the page.
-fn statements(heading: &str) -> Vec<&'static str> {
+pub(super) fn statements(heading: &str) -> Vec<&'static str> {
     let page = include_str!("../../../docs/consumers.md");
     let section = page.split("\n### ").find(|text| text.starts_with(heading));
     let parts = section.expect(heading).split("```");

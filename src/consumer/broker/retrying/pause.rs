@@ -16,9 +16,12 @@ use crate::consumer::{
 
 /// The state of the pause. Its rules, with the default threshold of ten:
 ///
-/// 1. A message becomes *suspect* if an attempt that began after its failure commits, unless that
-///    commit ends what looks like an outage: a pause that a retry ends, or a pause in which later
-///    messages have kept failing beyond the first round.
+/// 1. A failed message becomes *suspect* when an attempt that began after its failure commits. The
+///    handler works, so the message is probably at fault. There are two exceptions, in which the
+///    failure looks like part of an outage:
+///    - The commit is that of a retry, and ends a pause. The handler has then recovered.
+///    - Since the failure, a new message has also failed, in the second or a later round of a
+///      pause.
 /// 2. The consumer pauses when ten different messages have failed in a row, and any commit ends the
 ///    pause. Suspects count only if a retry has committed since the last pause began.
 /// 3. During a pause, new messages are still tried at once, but retries run in rounds of ten.

@@ -1,17 +1,17 @@
-//! docs/tutorial.md: its commands run in one shell, and print what the page shows.
+//! The README, the tutorial and the guide to the HTTP API. The commands of each page run in one
+//! shell, and print what the page shows.
 
 use std::{fs::Permissions, os::unix::fs::PermissionsExt, path::Path, process::Stdio};
 
-use chrono::{TimeDelta, TimeZone, Utc};
+use chrono::{NaiveDate, TimeDelta, TimeZone, Utc};
 use tokio::{
     io::{AsyncBufReadExt, AsyncWriteExt, BufReader, Lines},
+    net::TcpStream,
     process::{Child, ChildStdout, Command},
     time::timeout,
 };
 
-use crate::support::{Clock, PATIENCE, eventually, free_port, programs};
-
-const PAGE: &str = include_str!("../../docs/tutorial.md");
+use crate::support::{Clock, PATIENCE, Server, eventually, free_port, programs};
 
 /// Stands for the first terminal, and for the build that `deploy/quickstart` begins with.
 const QUICKSTART: &str = "inboxd serve --embedded >first_terminal 2>&1 &
@@ -20,8 +20,8 @@ const QUICKSTART: &str = "inboxd serve --embedded >first_terminal 2>&1 &
 /// The page tells its reader to wait for the service before these commands.
 const REPEATED: [&str; 2] = ["inboxd status", "inboxd history"];
 
-/// The page lets three days pass before this command.
-const THREE_DAYS_LATER: &str = "date -u +%F";
+/// The tutorial lets days pass until this command prints the date that it shows.
+const TODAY: &str = "date -u +%F";
 
 const END_OF_OUTPUT: &str = "-- end of output --";
 
@@ -32,9 +32,9 @@ struct Step {
     shown: String,
 }
 
-fn steps() -> Vec<Step> {
+fn steps(page: &str) -> Vec<Step> {
     let mut steps: Vec<Step> = Vec::new();
-    for block in PAGE.split("```console\n").skip(1) {
+    for block in page.split("```console\n").skip(1) {
         for line in block.lines().take_while(|line| *line != "```") {
             if line.starts_with("$ ") {
                 steps.push(Step::default());
@@ -81,6 +81,8 @@ fn is_as_shown(output: &str, shown: &str) -> bool {
 struct Shell {
     process: Child,
     output: Lines<BufReader<ChildStdout>>,
+    /// Where `inboxd serve` listens, instead of port 8087.
+    port: u16,
 }
 
 impl Shell {
@@ -88,11 +90,12 @@ impl Shell {
         let program = Path::new(env!("CARGO_BIN_EXE_inboxd")).parent().unwrap();
         let path = std::env::var("PATH").unwrap();
         let path = format!("{}:{}:{path}", program.display(), programs().display());
+        let port = free_port();
         let mut process = Command::new("bash")
             .env_clear()
             .env("PATH", path)
             .env("USER", "ada")
-            .env("INBOXD_HTTP__LISTEN", format!("127.0.0.1:{}", free_port()))
+            .env("INBOXD_HTTP__LISTEN", format!("127.0.0.1:{port}"))
             .envs(clock.environment())
             .current_dir(folder)
             .process_group(0)
@@ -101,12 +104,22 @@ impl Shell {
             .spawn()
             .unwrap();
         let output = BufReader::new(process.stdout.take().unwrap()).lines();
-        let mut shell = Self { process, output };
+        let mut shell = Self {
+            process,
+            output,
+            port,
+        };
         shell.run("trap 'trap : TERM; kill 0; wait' EXIT").await;
         shell
     }
 
     async fn run(&mut self, command: &str) -> String {
+        if command.starts_with("curl") {
+            // A reader takes longer to type the command than the service takes to start.
+            let connect = async || TcpStream::connect(("127.0.0.1", self.port)).await.ok();
+            eventually("the service listens", connect).await;
+        }
+        let command = &command.replace(":8087", &format!(":{}", self.port));
         let script = format!("{{ {command}\n}} </dev/null 2>&1; echo '{END_OF_OUTPUT}'\n");
         let input = self.process.stdin.as_mut().unwrap();
         input.write_all(script.as_bytes()).await.unwrap();
@@ -115,12 +128,51 @@ impl Shell {
         loop {
             let line = timeout(PATIENCE, self.output.next_line()).await;
             let line = line.expect(command).unwrap().expect(command);
-            if line == END_OF_OUTPUT {
-                return text;
+            if let Some(last) = line.strip_suffix(END_OF_OUTPUT) {
+                return text + last;
             }
             text += &format!("{line}\n");
         }
     }
+
+    async fn close(mut self) {
+        // This closes the shell's input.
+        let ended = timeout(PATIENCE, self.process.wait()).await;
+        ended.unwrap().unwrap();
+    }
+}
+
+/// Runs the commands of a page in an empty database, as its owner, who is not a superuser.
+async fn follow_in_new_database(page: &str) {
+    let server = Server::start(&[]);
+    let on_the_page = Utc.with_ymd_and_hms(2026, 12, 22, 12, 0, 0).unwrap();
+    server.clock.set(on_the_page);
+    let admin = server.database().await;
+    admin.execute("create role shop login").await;
+    admin.execute("create database shop owner shop").await;
+    let url = format!("postgres://shop@127.0.0.1:{}/shop", server.port);
+
+    let folder = tempfile::tempdir().unwrap();
+    let mut shell = Shell::start(folder.path(), &server.clock).await;
+    shell.run(&format!("export DATABASE_URL={url}")).await;
+    let steps = steps(page);
+    assert!(steps.len() > 5);
+    for Step { command, shown } in steps {
+        let command = command.replace("postgres://user:password@host/database", &url);
+        let output = shell.run(&command).await;
+        assert!(is_as_shown(&output, &shown), "$ {command}\n{output}");
+    }
+    shell.close().await;
+}
+
+#[tokio::test]
+async fn the_commands_for_a_new_inbox_print_what_the_readme_shows() {
+    follow_in_new_database(include_str!("../../README.md")).await;
+}
+
+#[tokio::test]
+async fn every_request_of_the_http_guide_gets_the_response_that_the_page_shows() {
+    follow_in_new_database(include_str!("../../docs/http-api.md")).await;
 }
 
 #[tokio::test]
@@ -132,7 +184,7 @@ async fn every_command_of_the_tutorial_prints_what_the_page_shows() {
     let mut shell = Shell::start(folder.path(), &clock).await;
 
     let (here, port) = (folder.path().to_str().unwrap(), free_port().to_string());
-    let steps = steps();
+    let steps = steps(include_str!("../../docs/tutorial.md"));
     assert!(steps.len() > 30);
     for Step { command, shown } in steps {
         let shown = shown.replace("/tmp/inboxd-tutorial", here);
@@ -140,8 +192,12 @@ async fn every_command_of_the_tutorial_prints_what_the_page_shows() {
             .replace("8088", &port)
             .replace("/tmp/inboxd-tutorial", here)
             .replace("deploy/quickstart", QUICKSTART);
-        if command == THREE_DAYS_LATER {
-            clock.step(TimeDelta::days(3));
+        if command == TODAY {
+            let day: NaiveDate = shown.trim().parse().unwrap();
+            for _ in 0..(day - clock.now().date_naive()).num_days() {
+                clock.step(TimeDelta::days(1));
+                shell.run("inboxd run").await;
+            }
         }
         if REPEATED.contains(&command.as_str()) {
             let appears = async || {
@@ -155,8 +211,5 @@ async fn every_command_of_the_tutorial_prints_what_the_page_shows() {
             assert!(is_as_shown(&output, &shown), "$ {command}\n{output}");
         }
     }
-
-    // This closes the shell's input.
-    let ended = timeout(PATIENCE, shell.process.wait()).await;
-    ended.unwrap().unwrap();
+    shell.close().await;
 }
