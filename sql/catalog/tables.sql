@@ -31,14 +31,16 @@ parent as materialized (
   left join lateral (
     select pronamespace as our_schema, prefix
     from pg_proc
-    cross join substring(proname from '^(.+)_(?:guard|keep_key|note_change)$') as prefix
+    cross join substring(proname from '^(.+)_(?:guard|keep_key|note_change|check_ctid)$') as prefix
     where prefix is not null and oid = any (array(
       select tgfoid from pg_trigger
-      where tgname in ('inboxd_guard', 'inboxd_key', 'inboxd_change') and tgrelid = any (
-        pg_class.oid || array(select inhrelid from pg_inherits where inhparent = pg_class.oid)
-      )
+      where tgname in ('inboxd_guard', 'inboxd_key', 'inboxd_change', 'inboxd_update')
+        and tgrelid = any (
+          pg_class.oid || array(select inhrelid from pg_inherits where inhparent = pg_class.oid)
+        )
     ))
-    group by 1, 2 order by count(*) desc, min(oid) limit 1
+    -- The ctid check decides only if it is alone, as in a UUIDv7 inbox without partitions.
+    group by 1, 2 order by count(*) filter (where proname !~ '_check_ctid$') desc, min(oid) limit 1
   ) as ours on true
   where oid = any (array(
     select pg_class.oid

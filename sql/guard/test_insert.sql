@@ -19,14 +19,13 @@ begin
       raise lock_not_available;
     end;
     if found then
-      {insert_sample};
+      insert into {inbox} ({columns}) overriding system value values ({values});
       if found then
         raise 'a stored message was accepted as new' using errcode = 'IX005';
       end if;
       raise 'the row was dropped before it reached the table';
     end if;
   exception when unique_violation then
-    {insert_with_new_id}
   end;
   -- An insert of no rows tests `on conflict do nothing` and the statement-level triggers.
   insert into {inbox} ({named}) select {nulls} where false on conflict do nothing;

@@ -11,7 +11,7 @@ use super::{
     refusals,
     report::Report,
     step::AdoptionStep,
-    warnings,
+    stored_rows, warnings,
 };
 use crate::service::{
     error::{Error, Result},
@@ -58,6 +58,7 @@ pub(super) async fn plan(
     // Only the owner is sure to be allowed to read the ids.
     if report.is_ready() {
         report.add(check_ids(session, &inbox).await?);
+        report.add(stored_rows::check_default_partition(session, table).await?);
     }
     if !report.is_ready() {
         return Ok(AdoptionPlan::without_steps(report, &source));

@@ -63,3 +63,24 @@ pub(super) async fn check_uuidv7_ids(
          --partition-by instead",
     )))
 }
+
+/// Returns a refusal if the table's default partition has rows. They would block the creation of
+/// the partitions in which they belong.
+pub(super) async fn check_default_partition(
+    session: &mut Session,
+    table: &Parent,
+) -> Result<Option<Finding>> {
+    let Some(default) = table.default_partition() else {
+        return Ok(None);
+    };
+    let name = &default.name;
+    let query = sql!("select to_json(exists (select 1 from {name}))", name);
+    let has_rows: bool = scan_limit::fetch_json(session, table, query).await?;
+    Ok(has_rows.then(|| {
+        Finding::refusal(
+            format!("the default partition {name} has rows"),
+            "In one transaction, detach it, create partitions for the ranges of its rows, and \
+             insert those rows into the table again",
+        )
+    }))
+}

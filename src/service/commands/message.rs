@@ -97,7 +97,8 @@ fn explain_rejection(inbox: &Inbox, values: &[String]) -> Option<String> {
     let (_, id) = pairs.find(|(column, _)| column.name == *id_column)?;
     let generated_at = time_of_uuid(id.parse().ok()?)?;
 
-    (!inbox.accepts_messages(generated_at)).then(|| {
+    let has_default = inbox.parent.default_partition().is_some();
+    (!has_default && !inbox.accepts_messages(generated_at)).then(|| {
         format!(
             "Its insert into {} would fail, because no partition covers the time in its id, {}.",
             inbox.name(),

@@ -256,8 +256,9 @@ fn advice(defect: &Defect, inbox: &QualifiedName, inboxd: &Command) -> Option<St
         }
         Defect::DefaultPartition(partition) => {
             format!(
-                "Move the rows of the default partition {partition} to another table, and then \
-                 detach the partition."
+                "Stop the consumers, detach the default partition {partition}, and start a \
+                 maintenance run. Then insert its unexpired rows into the inbox again, or their \
+                 duplicates will be accepted."
             )
         }
         Defect::NoAccess(missing) => advice_on_access(missing)?,

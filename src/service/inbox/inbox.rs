@@ -454,7 +454,10 @@ impl Inbox {
 
     /// Whether a message that is inserted now has a partition to go to.
     pub(crate) fn accepts_messages(&self, now: DateTime<Utc>) -> bool {
-        self.parent.default_partition().is_some()
+        // A constraint can keep new messages out of a default partition.
+        self.parent
+            .default_partition()
+            .is_some_and(|default| default.constraints.is_empty())
             || self
                 .attached()
                 .any(|partition| partition.range.contains(self.insert_time(now)))
@@ -463,7 +466,7 @@ impl Inbox {
     /// The time from which a UUIDv7 inbox accepts all ids up to `now`. `None` for any other inbox,
     /// and if the ids of `now` are rejected too.
     pub(crate) fn accepts_ids_from(&self, now: DateTime<Utc>) -> Option<DateTime<Utc>> {
-        if self.partition_by != PartitionBy::MessageId {
+        if self.partition_by != PartitionBy::MessageId || !self.accepts_messages(now) {
             return None;
         }
         if self.parent.default_partition().is_some() {

@@ -3,7 +3,7 @@
 use chrono::{DateTime, Utc};
 use serde::{Deserialize, Serialize};
 
-use super::{Expiry, Identifier, PartitionMarker, QualifiedName, Range};
+use super::{Day, Expiry, Identifier, ObjectNames, PartitionMarker, QualifiedName, Range};
 
 #[derive(Debug, Clone)]
 pub(crate) struct Partition {
@@ -65,6 +65,21 @@ impl Partition {
             marker: None,
             ..Self::new(name, range)
         }
+    }
+
+    /// Stands in for lost partitions of which no record is left. Its name is a pattern, such as
+    /// `inbox_*`, which no new partition can take.
+    pub(crate) fn unrecorded(names: &ObjectNames, range: Range) -> Self {
+        let first = match range.from.instant() {
+            Some(from) => names.partition(Day::containing(from)),
+            None => names.prefix.clone(),
+        };
+        Self::gone(first.with_suffix("*"), range)
+    }
+
+    /// Whether this comes from [`Partition::unrecorded`].
+    pub(crate) fn is_stand_in(&self) -> bool {
+        self.stage == Stage::Gone && self.name.name.ends_with('*')
     }
 
     /// Returns a copy whose retention starts at the end of its range, if it still takes rows.

@@ -261,40 +261,46 @@ fn assemble_inbox(
         key,
         stored,
     };
-    if has_unrecorded_loss(&inbox, is_recorded) {
-        inbox.partitions.extend(unrecorded_loss(&inbox, now));
-    }
+    inbox
+        .partitions
+        .extend(unrecorded_losses(&inbox, is_recorded, now));
+    inbox.partitions.sort_by_key(|partition| partition.range);
     // This comes first, because a loss is harmless only once its retention has ended.
     inbox.set_retention_starts();
     forget_harmless_losses(&mut inbox, now);
     Ok(inbox)
 }
 
-/// Whether partitions have vanished together with their records, as when both of our schemas were
-/// dropped, or a dump of the parent alone was restored.
-fn has_unrecorded_loss(inbox: &Inbox, is_recorded: bool) -> bool {
+/// Stands in for the partitions that have vanished together with their records, as when our schemas
+/// were dropped, or a dump of the parent alone was restored. These count as lost:
+///
+/// 1. Everything up to today, if the inbox has no partition.
+/// 2. In a UUIDv7 inbox, the gaps between its partitions, which a run would fill with empty ones.
+/// 3. There, also the time after its last partition, if our functions have vanished too.
+///
+/// The adoption of a UUIDv7 table can leave each of these states to the first run. But it records
+/// the inbox, so the rules do not apply to a recorded UUIDv7 inbox.
+fn unrecorded_losses(inbox: &Inbox, is_recorded: bool, now: DateTime<Utc>) -> Vec<Partition> {
     let table = &inbox.parent;
+    let end_of_today = Bound::At(Day::containing(now).end());
     let is_empty = inbox.partitions.is_empty() && table.partitions.is_empty();
-    if table.is_guarded() {
-        return is_empty;
-    }
-    // Adopted partitions outlive our schema, but their triggers do not.
-    let lacks_triggers = table.takes_triggers() && table.objects.is_none();
-    // An adoption leaves both states to its first run, but it records the inbox.
-    !is_recorded && (is_empty || lacks_triggers)
-}
 
-/// Stands for the partitions from the newest remaining one up to today. `None` if today's remains.
-fn unrecorded_loss(inbox: &Inbox, now: DateTime<Utc>) -> Option<Partition> {
-    let range = Range {
-        from: inbox
-            .partitions
-            .last()
-            .map_or(Bound::Min, |newest| newest.range.to),
-        to: Bound::At(Day::containing(now).end()),
-    };
-    let all_names = inbox.object_names().prefix.with_suffix("*");
-    (range.from < range.to).then(|| Partition::gone(all_names, range))
+    let mut gaps = Vec::new();
+    if is_empty && (table.is_guarded() || !is_recorded) {
+        gaps.push((Bound::Min, end_of_today));
+    } else if !table.is_guarded() && !is_recorded {
+        let lacks_functions = table.takes_triggers() && table.objects.is_none();
+        let ranges = inbox.partitions.iter().map(|partition| partition.range);
+        let starts = ranges
+            .clone()
+            .map(|range| range.to.max(inbox.stored.removed_until));
+        let ends = ranges.skip(1).map(|next| next.from.min(end_of_today));
+        gaps.extend(starts.zip(ends.chain(lacks_functions.then_some(end_of_today))));
+    }
+    gaps.into_iter()
+        .filter(|(from, to)| from < to)
+        .map(|(from, to)| Partition::unrecorded(&inbox.object_names(), Range { from, to }))
+        .collect()
 }
 
 /// Forgets each dropped or abandoned partition, unless it held messages that have not expired yet.
@@ -464,7 +470,10 @@ mod tests {
             facts.copy = None => "";
             facts.table.partitions.clear() => "";
             drop_our_schemas(&mut facts, 0) => "inbox_*";
-            drop_our_schemas(&mut facts, 2) => "inbox_*";
+            drop_our_schemas(&mut facts, 2) => "inbox_2026_12_20_*";
+            { facts.copy = None; facts.table.partitions.truncate(2) } => "";
+            { facts.copy = None; facts.drop_partition(21) } => "inbox_2026_12_21_*";
+            { facts.copy = None; facts.drop_partition(23) } => "";
             drop_our_schemas(&mut facts, 5) => "";
         }
     }

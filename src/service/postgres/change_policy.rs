@@ -51,7 +51,7 @@ pub(crate) async fn change(
     statements.extend(keep_while::compile_sql(&changed, settings.condition()));
     let mut records = vec![inboxes::save_sql(&changed.stored), event.insert_sql()];
     // Once the inbox is recorded, a loss that is not would look like a new adoption.
-    records.extend(partitions::save_total_loss_sql(inbox));
+    records.extend(partitions::save_unrecorded_losses_sql(inbox));
     statements.extend(records.into_iter().map(store::unless_disk_is_full_sql));
     session.execute_as(&inbox.parent.owner, statements).await?;
     Ok(Some(description))

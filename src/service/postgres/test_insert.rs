@@ -197,12 +197,6 @@ fn test_insert_sql(inbox: &Inbox, searches: Vec<Sql>) -> Sql {
         .map(|column| &column.name)
         .collect();
     let values = columns.iter().map(|name| sql!("sample.{name}", name));
-    let insert_sample = sql!(
-        "insert into {inbox} ({columns}) overriding system value values ({values})",
-        inbox = inbox.name(),
-        values = Sql::join(values, ", "),
-        columns,
-    );
     // The columns for the second insert, which has no rows and only tests `on conflict do nothing`.
     let empty_insert_columns = match citus::routing_columns(inbox) {
         Some(columns) => columns,
@@ -216,31 +210,8 @@ fn test_insert_sql(inbox: &Inbox, searches: Vec<Sql>) -> Sql {
         nulls = vec![sql!("null"); empty_insert_columns.len()],
         named = empty_insert_columns,
         find_sample = Sql::join(searches, "\n"),
-        insert_with_new_id = insert_with_new_id_sql(inbox, &insert_sample),
-        insert_sample,
-    )
-}
-
-/// In a UUIDv7 inbox, a duplicate writes no row, and so fires no `after` trigger for one. If the
-/// inbox has such a trigger, this inserts the sample again, with another id of the same time. A
-/// constraint that rejects the made-up id says nothing about real messages.
-fn insert_with_new_id_sql(inbox: &Inbox, insert_sample: &Sql) -> Sql {
-    let table = &inbox.parent;
-    let has_after_trigger = table
-        .triggers
-        .iter()
-        .any(|trigger| trigger.is_on_insert() && trigger.is_for_each_row() && !trigger.is_before());
-    if table.is_guarded() || !has_after_trigger {
-        return Sql::default();
-    }
-    sql!(
-        "begin
-           sample.{id} := left(sample.{id}::text, 24) || right(gen_random_uuid()::text, 12);
-           {insert_sample};
-         exception when integrity_constraint_violation then
-         end;",
-        id = table.range_column,
-        insert_sample,
+        values = Sql::join(values, ", "),
+        columns,
     )
 }
 

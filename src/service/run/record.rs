@@ -143,7 +143,7 @@ fn observation_sql(
         if !inbox.parent.has_unreadable_policy() {
             statements.push(inboxes::save_sql(&inbox.stored));
         }
-        statements.extend(partitions::save_total_loss_sql(inbox));
+        statements.extend(partitions::save_unrecorded_losses_sql(inbox));
         if conditions.records_expiry() {
             // Every run stores this time, unless the inbox is failing.
             let last_run_at = unique_times.get(&inbox.stored.id).unwrap_or(&now);

@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 use super::webhook::Receiver;
 use crate::support::{
     Service, eventually,
-    scenario::{GUARDED, Scenario, UUIDV7, attempt, insert_id, later_message_id},
+    scenario::{GUARDED, Scenario, UUIDV7, attempt, insert_id, later_message_id, refuse_sql},
 };
 
 const STRICT: &str = "/healthz?fail_on=warning";
@@ -17,15 +17,6 @@ enum Obstacle {
     Sql(String, &'static str),
     /// A statement in a transaction that stays open.
     Transaction(&'static str),
-}
-
-fn refuse_sql(command: &str) -> String {
-    format!(
-        "create function refuse() returns event_trigger language plpgsql
-           as $$ begin raise 'no DDL today'; end $$;
-         create event trigger refuse on ddl_command_start when tag in ('{command}')
-           execute function refuse()"
-    )
 }
 
 async fn wait_for_code(service: &Service, path: &str, code: u16) -> Value {

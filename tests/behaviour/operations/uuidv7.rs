@@ -4,7 +4,9 @@
 use uuid::Uuid;
 
 use crate::support::{
-    scenario::{GUARDED, Scenario, UUIDV7, attempt, insert_id, later_message_id, message_id},
+    scenario::{
+        GUARDED, Scenario, UUIDV7, attempt, insert_id, later_message_id, message_id, refuse_sql,
+    },
     succeeded,
 };
 
@@ -238,17 +240,13 @@ async fn the_adoption_of_a_table_with_uuid_ranges_in_the_other_mode_leaves_nothi
         .await
         .fails(1, "inbox_2027_03_02 is named like");
 
-    let refuse = "create function refuse() returns event_trigger language plpgsql
-            as $$ begin raise 'no trigger'; end $$;
-        create event trigger refuse on ddl_command_start when tag in ('create trigger')
-            execute function refuse()";
-    scenario.admin.execute(refuse).await;
+    scenario.admin.execute(&refuse_sql("create trigger")).await;
     let before = scenario.app.schema(&["--table=inbox"]).await;
     scenario
         .inboxd(&["adopt", GUARDED, "--yes"])
         .run()
         .await
-        .fails(1, "no trigger");
+        .fails(1, "no DDL today");
     assert_ne!(scenario.app.schema(&["--table=inbox"]).await, before);
     scenario.ok(&["adopt", "--undo", "--yes"]).await;
     assert_eq!(scenario.app.schema(&["--table=inbox"]).await, before);
@@ -256,22 +254,28 @@ async fn the_adoption_of_a_table_with_uuid_ranges_in_the_other_mode_leaves_nothi
 
 #[tokio::test]
 #[ignore = "slow"]
-async fn the_test_of_an_after_trigger_leaves_no_row_and_tolerates_a_constraint_on_the_id() {
-    let scenario = Scenario::inbox_with(&[UUIDV7, "--retention=1d", "--ahead=1"]).await;
-    let audit = "create table audit (id uuid primary key);
-        insert into audit select message_id from inbox;
-        create function note() returns trigger language plpgsql
-            as 'begin insert into public.audit values (gen_random_uuid()); return null; end';
-        create trigger mine after insert on inbox for each row execute function note()";
-    for change in [
-        audit,
-        "alter table inbox add foreign key (message_id) references audit",
-    ] {
-        scenario.app.execute(change).await;
-        assert_eq!(scenario.problems().await, [""; 0]);
-        assert_eq!(
-            attempt(&scenario.app, "select from inbox, audit").await,
-            Ok(1)
-        );
-    }
+async fn a_default_partition_with_rows_is_refused_before_the_adoption() {
+    let scenario = Scenario::empty().await;
+    let partition = "create table rest partition of inbox default";
+    scenario.app.execute(&format!("{TABLE}; {partition}")).await;
+    scenario.ok(&["adopt", "--dry-run"]).await;
+    assert_eq!(scenario.deliver(1).await, Ok(1));
+    scenario
+        .inboxd(&["adopt", "--dry-run"])
+        .run()
+        .await
+        .fails(1, "public.rest has rows");
+}
+
+#[tokio::test]
+#[ignore = "slow"]
+async fn an_inbox_whose_last_partition_has_expired_reports_only_that_inserts_fail() {
+    let flags = [UUIDV7, "--retention=1d", "--ahead=1", "--removal-delay=0s"];
+    let scenario = Scenario::inbox_with(&flags).await;
+    scenario.admin.execute(&refuse_sql("create table")).await;
+    scenario.skip_days(5);
+    scenario.inboxd(&["run"]).run().await;
+    assert!(!scenario.exists("inbox_2027_03_02").await);
+    assert_eq!(scenario.problems().await, ["inbox: no partition for today"]);
+    assert!(scenario.events("repair").await.is_empty());
 }

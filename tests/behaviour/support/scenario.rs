@@ -260,6 +260,16 @@ pub(crate) fn insert_id(id: Uuid) -> String {
     format!("insert into inbox (message_id, topic) values ('{id}', 'test') on conflict do nothing")
 }
 
+/// Creates the event trigger `refuse`, which fails a command such as `create table`.
+pub(crate) fn refuse_sql(command: &str) -> String {
+    format!(
+        "create function refuse() returns event_trigger language plpgsql
+           as $$ begin raise 'no DDL today'; end $$;
+         create event trigger refuse on ddl_command_start when tag in ('{command}')
+           execute function refuse()"
+    )
+}
+
 /// Runs statements in a new session. Returns the number of rows, or the SQLSTATE.
 pub(crate) async fn attempt(database: &Database, sql: &str) -> Result<u64, String> {
     attempt_on(&mut database.connect().await, sql).await

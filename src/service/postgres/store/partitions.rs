@@ -58,11 +58,10 @@ pub(crate) fn save_sql(inbox: &Inbox, conditions: Conditions, since_last_run: Du
     )
 }
 
-/// Records the loss of the newest partitions, for which there is no row if our schemas were
-/// dropped. `None` unless the inbox's last partition is gone.
-pub(crate) fn save_total_loss_sql(inbox: &Inbox) -> Option<Sql> {
-    let lost = inbox.partitions.last()?;
-    (lost.stage == Stage::Gone).then(|| {
+/// Records the losses for which there was no row, because the schema `inboxd` was lost too.
+pub(crate) fn save_unrecorded_losses_sql(inbox: &Inbox) -> impl Iterator<Item = Sql> {
+    let losses = inbox.partitions.iter().filter(|lost| lost.is_stand_in());
+    losses.map(|lost| {
         sql!(
             "insert into inboxd.partitions (inbox, name, table_oid, range, is_removing)
              values ({id}, {name}, 0, {range}, false) on conflict do nothing",

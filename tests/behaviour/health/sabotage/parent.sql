@@ -47,6 +47,7 @@ create trigger mine before insert on inbox for each row execute function swallow
 create trigger mine before update on inbox for each row execute function swallow()
 -- undo: drop trigger mine on inbox
 
+-- guard only: on a UUIDv7 inbox, this is a limit of the test insert. See docs/health.md.
 create constraint trigger mine after insert on inbox initially deferred
 for each row execute function refuse()
 -- undo: drop trigger mine on inbox
