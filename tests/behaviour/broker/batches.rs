@@ -197,3 +197,19 @@ async fn if_every_batch_fails_the_consumer_pauses_and_dead_letters_nothing() {
     tokio::join!(consume(consumer, numbered(0..30, 30), finish), repair);
     assert_worked_once_in_order(&database, 30).await;
 }
+
+#[tokio::test]
+#[ignore = "slow"]
+async fn a_batch_whose_statement_is_too_slow_is_halved_although_it_waits_for_its_own_locks() {
+    let database = prepared().await;
+    let slow_if_whole = async |mut transaction: HandlerTransaction, batch: Vec<Delivery>| {
+        if batch.len() == 100 {
+            transaction.execute("select pg_sleep(12)").await?;
+        }
+        Ok(())
+    };
+    let consumer = consumer(&database.pool).with_timeout(Duration::from_secs(3));
+    let run = consume(consumer, numbered(0..100, 1), slow_if_whole).await;
+    assert_eq!(run.dead, [""; 0]);
+    assert_worked_once_in_order(&database, 100).await;
+}

@@ -216,6 +216,24 @@ async fn an_outage_is_reported_within_30_seconds_although_handlers_fill_the_pool
     consumer.run(source, watch, handler).await.unwrap();
 }
 
+#[tokio::test]
+#[ignore = "slow"]
+async fn a_claim_that_is_answered_just_after_the_time_limit_uses_up_no_attempt() {
+    let database = prepared().await;
+    let delay_first_claim = "create sequence claims;
+        create function delay() returns trigger language plpgsql
+            as $$ begin perform pg_sleep(6) where nextval('claims') = 1; return new; end $$;
+        create trigger delay before insert on inbox for each row execute function delay()";
+    database.execute(delay_first_claim).await;
+
+    let consumer = consumer(&database.pool)
+        .with_timeout(LIMIT)
+        .with_attempts(1);
+    let handler = |transaction, delivery| record_slowly(transaction, vec![delivery]);
+    assert_eq!(consume(consumer, numbered(0..1, 1), handler).await, [""; 0]);
+    assert_worked_once_in_order(&database, 1).await;
+}
+
 async fn show_idle_timeout(connection: &mut sqlx::PgConnection) -> sqlx::Result<String> {
     let show = sqlx::query_scalar("show idle_in_transaction_session_timeout");
     show.fetch_one(connection).await

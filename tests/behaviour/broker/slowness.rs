@@ -24,22 +24,27 @@ async fn slow_work_and_idleness_cause_no_retry_no_pause_and_no_further_sessions(
     let standby = primary.standby();
     let database = prepare(primary.database().await).await;
     let roles = "create role slow login in role postgres;
-        create role limited login in role postgres connection limit 1";
+        create role limited login in role postgres connection limit 1;
+        create role below_pool login in role postgres connection limit 1";
     database.execute(roles).await;
 
     tokio::join!(
-        slow_handler(&database, "slow", 0),
-        slow_handler(&database, "limited", 1),
+        slow_handler(&database, "slow", 1, 0),
+        slow_handler(&database, "limited", 1, 1),
+        slow_handler(&database, "below_pool", 2, 3),
         slow_standby(&database, &standby, 2),
         idle_consumer(&database),
     );
-    assert_worked_once_in_order(&database, 3).await;
+    assert_worked_once_in_order(&database, 4).await;
     assert!(primary.log().contains("too many connections for role"));
 }
 
-/// A handler fills the pool, and sends nothing for most of its time limit.
-async fn slow_handler(database: &Database, role: &str, id: usize) {
-    let (pool, _proxy) = pool_of_one(&database.as_role(role), ACQUIRE_TIMEOUT).await;
+/// A handler has the only connection, and sends nothing for most of its time limit.
+async fn slow_handler(database: &Database, role: &str, pool_size: u32, id: usize) {
+    let pool = PgPoolOptions::new()
+        .max_connections(pool_size)
+        .acquire_timeout(ACQUIRE_TIMEOUT)
+        .connect_lazy_with(database.as_role(role).options);
     let handler = async |transaction, delivery| {
         sleep(DELAY).await;
         work(transaction, delivery).await

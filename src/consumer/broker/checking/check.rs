@@ -63,7 +63,7 @@ pub(crate) async fn watch_database(settings: &Settings, health: &Health) -> Erro
             Ok(()) => health.resolve(Problem::Database),
             Err(error) if error.kind == ErrorKind::Misconfigured => return error,
             // The check may only have waited behind handlers. `full_pool::watch` finds that out.
-            Err(_) if full_pool::is_full(&settings.pool) => {}
+            Err(error) if !error.is_from_server() && full_pool::is_busy(&settings.pool).await => {}
             Err(error) => {
                 health.report(Problem::Database, error);
                 interval = RECHECK_INTERVAL;

@@ -36,8 +36,16 @@ pub(crate) async fn watch(pool: &PgPool, progress: &Progress, health: &Health) -
     }
 }
 
+/// Whether the connections in use explain why the pool has lent no other. Either the pool is full,
+/// or the server answers but admits no more, as when the role has a connection limit.
+pub(super) async fn is_busy(pool: &PgPool) -> bool {
+    let are_all_in_use = pool.size() > 0 && pool.num_idle() == 0;
+    let login = timeouts::await_database(LOGIN_TIMEOUT, try_login(pool));
+    is_full(pool) || (are_all_in_use && login.await.is_ok())
+}
+
 /// Whether the pool has no idle connection, and may open no further one.
-pub(super) fn is_full(pool: &PgPool) -> bool {
+fn is_full(pool: &PgPool) -> bool {
     pool.num_idle() == 0 && pool.size() >= pool.options().get_max_connections()
 }
 

@@ -66,6 +66,10 @@ impl<'a> Handlers<'a> {
     where
         F: Future<Output = Result<(), BoxError>>,
     {
+        // If the claim has used up the time, the handler must not be blamed for that.
+        if !new_indexes.is_empty() && self.started_at.elapsed() >= self.limit {
+            return Err(timeouts::database_timeout_error(self.limit));
+        }
         self.has_claimed = true;
         span::record_duplicates(self.spans, &new_indexes);
 

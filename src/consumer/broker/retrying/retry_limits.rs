@@ -161,9 +161,11 @@ impl History {
         self.first_failed_at.map_or(Duration::ZERO, |at| now - at)
     }
 
-    /// Whether the last recorded failure had the same kind as this error.
+    /// Whether the last recorded failure had the same kind as this error. Between two lost
+    /// connections, a wait for the locks of the abandoned transaction does not count.
     pub(crate) fn is_repeated(&self, error: &Error) -> bool {
         self.last_failure
             .is_some_and(|last| last.kind == error.kind)
+            || (error.is_connection_lost && self.disconnects > 0)
     }
 }
