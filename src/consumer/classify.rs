@@ -71,7 +71,7 @@ fn kind_at_begin(error: &AnyError) -> ErrorKind {
         ErrorKind::Misconfigured => ErrorKind::Misconfigured,
         // Here `Blocked` means a missing database or role, or a refused certificate.
         ErrorKind::Blocked => ErrorKind::Refused,
-        // Whatever else keeps a transaction from beginning may pass by itself.
+        // Whatever else keeps a transaction from beginning may be temporary.
         _ => ErrorKind::Unavailable,
     }
 }

@@ -55,7 +55,8 @@ impl Drop for PooledConnection {
             self.connection.close_on_drop();
         } else if let Ok(runtime) = Handle::try_current() {
             // sqlx would spawn the same future without a limit, so a silent connection would keep
-            // its place in the pool for ever. Cancelling the future closes the connection.
+            // its place in the pool for ever. Cancelling the future closes the connection. The
+            // method is hidden from sqlx's documentation, so check it when you upgrade sqlx.
             let returning = self.connection.return_to_pool();
             runtime.spawn(async move { timeout(PING_TIMEOUT, returning).await });
         }

@@ -16,8 +16,8 @@ use super::kind::ErrorKind;
 /// What your code should do with a message after an error, as returned by
 /// [`Error::disposition`](super::Error::disposition).
 ///
-/// **On Kafka, retry the same record or exit.** Kafka has no negative acknowledgement: if you go on
-/// to the next record, the commit of its offset skips the failed one, which is then lost.
+/// **On Kafka, retry the same record or exit.** Kafka has no negative acknowledgement: if you
+/// continue to the next record, the commit of its offset skips the failed one, which is then lost.
 ///
 /// Each variant lists the kinds of error that lead to it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]

@@ -1,5 +1,5 @@
 //! The course of an adoption: assess the table, watch its consumers, apply the steps, and confirm
-//! that inserts go on. `replace.rs` and `manage.rs` plan the steps.
+//! that inserts continue. `replace.rs` and `manage.rs` plan the steps.
 
 use std::time::Duration;
 
@@ -56,7 +56,7 @@ impl Adoption {
     /// Plans the adoption, and collects all the evidence that needs no watch. It changes nothing,
     /// and the dry run and the adoption both begin with it.
     ///
-    /// An adoption goes on only with evidence that it does no harm:
+    /// An adoption continues only with evidence that it does no harm:
     ///
     /// 1. A table with rows needs a retention, so that no default deletes them.
     /// 2. No function, and no statement that is in use, may break.
@@ -106,7 +106,7 @@ impl Adoption {
         Ok(())
     }
 
-    /// Watches the consumers, applies the steps that are left, and confirms that inserts go on.
+    /// Watches the consumers, applies the steps that are left, and confirms that inserts continue.
     /// `progress` gets a line when each of these begins, and `on_converted` gets the plan of the
     /// last step as soon as the table is an inbox.
     pub(crate) async fn apply(

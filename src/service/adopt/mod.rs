@@ -1,5 +1,5 @@
 //! `inboxd adopt`: makes an inbox of a table that is in use, and with `--undo` an ordinary table of
-//! an inbox. Consumers go on inserting meanwhile.
+//! an inbox. Consumers continue inserting meanwhile.
 //!
 //! Progress is read from the catalog, so an interrupted adoption can be run again or undone. It
 //! can also stay as it is: the table works as before until the last step.

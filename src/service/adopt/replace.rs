@@ -87,7 +87,7 @@ pub(super) async fn plan(
     })
 }
 
-/// The findings that stand in the way of replacing the table, whatever its key is.
+/// The findings that prevent replacing the table, whatever its key is.
 fn check_table(adoption: &Adoption, table: &Parent, source: &Source) -> Vec<Finding> {
     // The other findings would be about Citus's own triggers, or about those of a former inbox.
     if let Some(refusal) =

@@ -65,7 +65,7 @@ impl Report {
         self.readiness == Readiness::Ready
     }
 
-    /// Whether all that stands in the way may be harmless.
+    /// Whether every obstacle may be harmless.
     pub(crate) fn may_be_ready(&self) -> bool {
         let may_pass = |it: &Finding| it.severity == Severity::Warning || it.may_be_harmless;
         self.findings.iter().all(may_pass)
@@ -116,7 +116,7 @@ impl Finding {
         Self::new(Severity::Change, cause, remedy)
     }
 
-    /// The operator should check something, but the command goes on.
+    /// The operator should check something, but the command continues.
     pub(super) fn warning(cause: impl Into<String>, remedy: impl Into<String>) -> Self {
         Self::new(Severity::Warning, cause, remedy)
     }

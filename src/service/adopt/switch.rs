@@ -84,7 +84,7 @@ impl Switch<'_> {
     /// 3. An empty table gets yesterday if there will be a guard, so that a user's tests meet the
     ///    daily partitions. A row that arrives before the switch does not expire early, because the
     ///    retention counts from when a run closes the table.
-    /// 4. Any other table gets tomorrow, and goes on taking rows.
+    /// 4. Any other table gets tomorrow, and continues taking rows.
     fn old_day(&self) -> Day {
         match self.source.progress {
             Some(progress) => progress.day,
@@ -262,7 +262,8 @@ impl Switch<'_> {
         locked
     }
 
-    /// The daily partition that inserts need at once. `None` if the old table goes on taking rows.
+    /// The daily partition that inserts need at once. `None` if the old table continues taking
+    /// rows.
     fn first_partition(&self) -> Option<Target> {
         let day = self.first_open_day();
         (day > self.old_day()).then(|| Target {

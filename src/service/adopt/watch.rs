@@ -1,6 +1,6 @@
 //! The watch: temporary triggers that show how consumers use a table, whatever privileges our
 //! role has. It runs before an adoption, to find statements that would break, and after it, to
-//! confirm that inserts go on.
+//! confirm that inserts continue.
 //!
 //! The triggers work only while the command keeps renewing their deadline. A watch that was left
 //! behind therefore does nothing, until the next command that changes anything removes it.

@@ -24,7 +24,7 @@ pub(crate) struct Hold {
     pub(crate) adopted_table: Option<QualifiedName>,
 }
 
-/// Keeps a day until it is released. Fails if the day has no partition that inboxd would remove.
+/// Keeps a day's partition until it is released. Fails if inboxd would not remove that partition.
 pub(crate) async fn hold(context: &Context, day: Day) -> Result<Hold> {
     let (mut session, inbox) = context.open_inbox().await?;
     let name = inbox.name();

@@ -97,10 +97,16 @@ fn explain_rejection(inbox: &Inbox, values: &[String]) -> Option<String> {
     let (_, id) = pairs.find(|(column, _)| column.name == *id_column)?;
     let generated_at = time_of_uuid(id.parse().ok()?)?;
 
-    let has_default = inbox.parent.default_partition().is_some();
-    (!has_default && !inbox.accepts_messages(generated_at)).then(|| {
+    // A default partition has no bounds to compare, but its constraints may reject the id.
+    let verb = if inbox.parent.default_partition().is_some() {
+        "may"
+    } else {
+        "would"
+    };
+    (!inbox.accepts_messages(generated_at)).then(|| {
         format!(
-            "Its insert into {} would fail, because no partition covers the time in its id, {}.",
+            "Its insert into {} {verb} fail, because there is no partition for the time in its \
+             id, {}.",
             inbox.name(),
             format::timestamp(generated_at)
         )

@@ -6,6 +6,7 @@ use serde::Serialize;
 
 use crate::service::{
     error::{Error, Result},
+    format,
     inbox::{Inbox, QualifiedName},
     postgres::{
         Session, Sql, catalog,
@@ -37,11 +38,12 @@ pub(crate) async fn unmanage(context: &Context) -> Result<Unmanaged> {
         && !observation.unusable_tables.is_empty()
         && !is_marked_as_managed(&mut session, name).await?
     {
-        store::write(&mut session, unregister_sql(context, name)).await?;
-        return Ok(Unmanaged {
+        let unmanaged = Unmanaged {
             inbox: name.clone(),
             inserts_fail_from: None,
-        });
+        };
+        store::write(&mut session, unregister_sql(context, &unmanaged)).await?;
+        return Ok(unmanaged);
     }
 
     let now = observation.now;
@@ -57,15 +59,16 @@ pub(crate) async fn unmanage(context: &Context) -> Result<Unmanaged> {
         )));
     }
 
-    let mut statements = remove_comments_sql(&inbox);
-    statements.extend(unregister_sql(context, inbox.name()));
-    session.execute_as(&inbox.parent.owner, statements).await?;
-    Ok(Unmanaged {
+    let unmanaged = Unmanaged {
         inbox: inbox.name().clone(),
         inserts_fail_from: inbox
             .runway_end(now)
             .filter(|end| !inbox.accepts_messages(*end)),
-    })
+    };
+    let mut statements = remove_comments_sql(&inbox);
+    statements.extend(unregister_sql(context, &unmanaged));
+    session.execute_as(&inbox.parent.owner, statements).await?;
+    Ok(unmanaged)
 }
 
 async fn is_marked_as_managed(session: &mut Session, name: &QualifiedName) -> Result<bool> {
@@ -86,9 +89,14 @@ fn remove_comments_sql(inbox: &Inbox) -> Vec<Sql> {
 }
 
 /// The statements that delete the inbox from the schema `inboxd`, and record that in the history.
-fn unregister_sql(context: &Context, name: &QualifiedName) -> Vec<Sql> {
+fn unregister_sql(context: &Context, unmanaged: &Unmanaged) -> Vec<Sql> {
+    let name = &unmanaged.inbox;
+    let mut description = format!("unmanage {name}");
+    if let Some(from) = unmanaged.inserts_fail_from {
+        description += &format!(", whose inserts will fail from {}", format::time(from));
+    }
     vec![
         inboxes::delete_sql(name),
-        context.event_sql(Some(name), format!("unmanage {name}")),
+        context.event_sql(Some(name), description),
     ]
 }

@@ -1,6 +1,6 @@
 //! Reads the settings of inboxes from the sections `[[inbox]]` and from environment variables.
 //!
-//! Each setting is parsed by itself, so that every invalid one is reported.
+//! Each setting is parsed separately, so that every invalid one is reported.
 
 use serde_json::{Map, Value};
 

@@ -13,7 +13,6 @@ use crate::service::{
 };
 
 const NEW_DATABASE: &str = "This database has no inbox yet";
-const USED_UP: &str = "the partitions are used up";
 
 /// The health of an inbox or of the whole database, or the severity of a problem.
 #[derive(
@@ -122,6 +121,9 @@ pub(crate) struct Problem {
     pub(crate) remedy: Option<String>,
     #[serde(skip)]
     errors: Vec<Error>,
+    /// Whether inserts fail, or can give a wrong result.
+    #[serde(skip)]
+    breaks_inserts: bool,
 }
 
 impl Status {
@@ -155,6 +157,7 @@ impl Problem {
             detail: String::new(),
             remedy: None,
             errors: Vec::new(),
+            breaks_inserts: severity == Status::Failing,
         }
     }
 
@@ -180,16 +183,19 @@ impl Problem {
 
     /// The problem of an inbox whose last open partition has ended, and still takes the new rows.
     pub(super) fn used_up_partitions() -> Self {
-        Self::failing(ProblemKind::MissingPartition, USED_UP).detail(
+        let problem = Self {
+            breaks_inserts: false,
+            ..Self::failing(ProblemKind::MissingPartition, "the partitions are used up")
+        };
+        problem.detail(
             "Maintenance has not provided a partition for today. This does not stop inserts or \
              the detection of duplicates, but all new messages go into one partition, which keeps \
              growing and cannot expire.",
         )
     }
 
-    /// Whether this problem means that inserts into `inbox` fail, or can give a wrong result.
     pub(super) fn breaks_inserts_into(&self, inbox: &QualifiedName) -> bool {
-        self.severity == Status::Failing && self.summary != USED_UP && self.inboxes.contains(inbox)
+        self.breaks_inserts && self.inboxes.contains(inbox)
     }
 
     /// Adds lines to the detail.

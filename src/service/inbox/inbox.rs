@@ -128,8 +128,9 @@ impl Inbox {
         self.stored.policy = changed;
     }
 
-    /// The end of the partitions whose removal delay goes on when the policy gives up these values.
-    /// A shorter retention spares those that have expired already. Other changes spare none.
+    /// The end of the partitions whose removal delay continues when the policy gives up these
+    /// values. A shorter retention spares those that have expired already. Other changes spare
+    /// none.
     fn end_of_spared_partitions(
         &self,
         given_up: &Safeguards,

@@ -78,7 +78,7 @@ impl Partition {
     }
 
     /// Whether this comes from [`Partition::unrecorded`].
-    pub(crate) fn is_stand_in(&self) -> bool {
+    pub(crate) fn is_unrecorded(&self) -> bool {
         self.stage == Stage::Gone && self.name.name.ends_with('*')
     }
 

@@ -289,13 +289,14 @@ fn unrecorded_losses(inbox: &Inbox, is_recorded: bool, now: DateTime<Utc>) -> Ve
     if is_empty && (table.is_guarded() || !is_recorded) {
         gaps.push((Bound::Min, end_of_today));
     } else if !table.is_guarded() && !is_recorded {
+        let end_of = |partition: &Partition| partition.range.to.max(inbox.stored.removed_until);
+        for pair in inbox.partitions.windows(2) {
+            gaps.push((end_of(&pair[0]), pair[1].range.from.min(end_of_today)));
+        }
         let lacks_functions = table.takes_triggers() && table.objects.is_none();
-        let ranges = inbox.partitions.iter().map(|partition| partition.range);
-        let starts = ranges
-            .clone()
-            .map(|range| range.to.max(inbox.stored.removed_until));
-        let ends = ranges.skip(1).map(|next| next.from.min(end_of_today));
-        gaps.extend(starts.zip(ends.chain(lacks_functions.then_some(end_of_today))));
+        if lacks_functions && let Some(last) = inbox.partitions.last() {
+            gaps.push((end_of(last), end_of_today));
+        }
     }
     gaps.into_iter()
         .filter(|(from, to)| from < to)

@@ -1,6 +1,6 @@
 //! The record that a run keeps of itself: its row in `inboxd.runs`, and its events in the history.
 //!
-//! A run goes on if these cannot be written, because its removals may be what frees the disk. The
+//! A run continues if these cannot be written, because its removals may be what frees the disk. The
 //! end of the run tries again.
 
 use super::record::{self, DoneStep};

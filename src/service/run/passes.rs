@@ -2,8 +2,8 @@
 //! steps, and repeating a successful run changes nothing.
 //!
 //! A run begins in a short connection slot on its server. If it needs a long slot and none is free,
-//! it does its other steps, disconnects, and goes on once it has one. It also disconnects while it
-//! waits for the standbys.
+//! it does its other steps, disconnects, and continues once it has one. It also disconnects while
+//! it waits for the standbys.
 
 use std::{
     collections::HashSet,
@@ -65,7 +65,7 @@ pub(crate) struct Run {
     /// Whether some work was put off in this slot, because no long slot was free.
     needs_long_slot: bool,
     standbys: Standbys,
-    /// Why the last observation could not be stored. The run goes on, and ends with this error.
+    /// Why the last observation could not be stored. The run continues, and ends with this error.
     store_error: Option<Error>,
     show_progress: fn(&str),
 }

@@ -180,7 +180,7 @@ impl Observer {
     async fn check_and_repair(&mut self, deadline: Instant) -> Result<Checked> {
         let mut result = self.check(deadline).await;
         while self.throttle.try_start(self.reasons_to_run(&result)) {
-            // A run that takes too long goes on in the background.
+            // A run that takes too long continues in the background.
             let _ = timeout_at(deadline - SECOND_CHECK, self.runs.run_to_end()).await;
             // If this check fails or runs out of time, the earlier result is reported.
             if let Ok(checked) = self.check(deadline).await {

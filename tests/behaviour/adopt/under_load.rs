@@ -39,10 +39,10 @@ const LOCAL_DAYS: &str = "
         partition by range (processed_at);
     set local timezone = 'Asia/Seoul';
     do $$ begin
-        for day in -3 .. 3 loop
+        for days in -3 .. 3 loop
             execute format('create table inbox_%s partition of inbox for values from (%L) to (%L)',
-                to_char(current_date + day, 'YYYY_MM_DD'), current_date + day,
-                current_date + day + 1);
+                to_char(current_date + days, 'YYYY_MM_DD'), current_date + days,
+                current_date + days + 1);
         end loop;
     end $$;
     insert into inbox select gen_random_uuid(), 'old', now() - random() * interval '3 days'
@@ -56,10 +56,10 @@ const PG_PARTMAN: &str = "
         partition by range (processed_at);
     create table inbox_default partition of inbox default;
     do $$ begin
-        for day in -1 .. 1 loop
+        for days in -1 .. 1 loop
             execute format('create table inbox_p%s partition of inbox for values from (%L) to (%L)',
-                to_char(current_date + day, 'YYYYMMDD'), current_date + day,
-                current_date + day + 1);
+                to_char(current_date + days, 'YYYYMMDD'), current_date + days,
+                current_date + days + 1);
         end loop;
     end $$;
     insert into inbox select gen_random_uuid(), 'old', now() - random() * interval '3 days'

@@ -116,11 +116,7 @@ async fn without_the_control_schema_the_start_logs_that_nothing_is_checked() {
     database
         .execute("create table inbox (message_id uuid primary key)")
         .await;
-    let log = tempfile::NamedTempFile::new().unwrap();
-    let subscriber = tracing_subscriber::fmt().with_writer(log.reopen().unwrap());
-    // With only one subscriber, an event that another test meets first would stay disabled.
-    let _second = tracing::Dispatch::new(tracing_subscriber::registry());
-    let _default = tracing::subscriber::set_default(subscriber.finish());
+    let (log, _capturing) = capture_log();
 
     start_and_stop("billing", &database).await.unwrap();
     start_and_stop("mail", &database).await.unwrap();

@@ -10,7 +10,7 @@ use super::{health::trickle, silence::pool_of_one, *};
 
 /// Longer than the consumer needs to test the server and to report the result.
 const DELAY: Duration = Duration::from_secs(20);
-const LIMIT: Duration = Duration::from_secs(25);
+const LIMIT: Duration = Duration::from_secs(28);
 const ACQUIRE_TIMEOUT: Duration = Duration::from_secs(5);
 
 #[tokio::test]

@@ -9,13 +9,7 @@ const LABELS: &str = r#"{inbox="public.inbox",consumer="billing"}"#;
 #[tokio::test]
 async fn a_handler_runs_in_a_span_with_the_names_of_opentelemetry() {
     let database = prepared().await;
-    let log = tempfile::NamedTempFile::new().unwrap();
-    let subscriber = tracing_subscriber::fmt()
-        .with_ansi(false)
-        .with_writer(log.reopen().unwrap());
-    // With only one subscriber, a span that another test's thread meets first would stay disabled.
-    let _second = tracing::Dispatch::new(tracing_subscriber::registry());
-    let _default = tracing::subscriber::set_default(subscriber.finish());
+    let (log, _capturing) = capture_log();
     let consumer = consumer(&database.pool).with_span_hook(|span, _| {
         span.record("otel.name", "from the hook");
     });
@@ -42,13 +36,7 @@ async fn a_handler_runs_in_a_span_with_the_names_of_opentelemetry() {
 #[tokio::test]
 async fn a_handler_of_batches_runs_in_a_span_that_counts_its_messages() {
     let database = prepared().await;
-    let log = tempfile::NamedTempFile::new().unwrap();
-    let subscriber = tracing_subscriber::fmt()
-        .with_ansi(false)
-        .with_writer(log.reopen().unwrap());
-    // With only one subscriber, a span that another test's thread meets first would stay disabled.
-    let _second = tracing::Dispatch::new(tracing_subscriber::registry());
-    let _default = tracing::subscriber::set_default(subscriber.finish());
+    let (log, _capturing) = capture_log();
 
     let source = MemorySource::new(numbered(0..3, 1));
     let consumer = consumer(&database.pool).with_batches(3, PATIENCE);
@@ -100,11 +88,7 @@ async fn duplicates_retries_and_dead_letters_are_counted() {
 #[tokio::test]
 async fn a_message_that_is_postponed_for_longer_than_the_patience_is_logged() {
     let database = prepared().await;
-    let log = tempfile::NamedTempFile::new().unwrap();
-    let subscriber = tracing_subscriber::fmt().with_writer(log.reopen().unwrap());
-    // With only one subscriber, an event that another test meets first would stay disabled.
-    let _second = tracing::Dispatch::new(tracing_subscriber::registry());
-    let _default = tracing::subscriber::set_default(subscriber.finish());
+    let (log, _capturing) = capture_log();
 
     let is_logged = async || {
         let log = std::fs::read_to_string(&log).unwrap();

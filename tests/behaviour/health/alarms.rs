@@ -161,10 +161,10 @@ async fn assert_no_alarm(service: &Service) {
     if response.status() != 200 {
         // A busy machine can still delay a step of the clock into a check.
         let health: Value = response.json().await.unwrap();
-        assert!(
-            health["problems"].to_string().contains("The clocks"),
-            "{health}"
-        );
+        for title in health["problems"].as_array().unwrap() {
+            assert!(title.to_string().contains("The clocks"), "{health}");
+        }
+        wait_for_code(service, STRICT, 200).await;
     }
 }
 

@@ -14,7 +14,7 @@ const BAD_CERTIFICATE: [&str; 5] = [
 /// What an error means for the consumer.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Consequence {
-    /// librdkafka recovers by itself.
+    /// librdkafka recovers automatically.
     Continue,
     /// The consumer reports an outage until the brokers know its topics again.
     Reconnect(String),

@@ -185,7 +185,7 @@ impl Source for KafkaSource {
     type Receipt = KafkaReceipt;
 
     async fn connect(&mut self, _: Demand) -> Result<(), SourceError> {
-        // An existing member reconnects by itself, and may keep its partitions.
+        // An existing member reconnects automatically, and may keep its partitions.
         let clients = match self.clients.take() {
             Some(clients) => clients,
             None => self.create_clients().map_err(SourceError::Permanent)?,

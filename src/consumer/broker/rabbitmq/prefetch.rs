@@ -28,7 +28,7 @@ pub(super) struct Prefetch {
     /// A moving average of the payloads' sizes, because RabbitMQ has no prefetch in bytes.
     average_bytes: Option<usize>,
     /// Whether large messages have lowered the window. Each change returns messages, so raising it
-    /// again for those same messages could go on for ever.
+    /// again for those same messages could continue for ever.
     has_shrunk: bool,
     /// How many more messages are fetched one at a time, to get past one that cannot be parsed.
     messages_to_search: usize,

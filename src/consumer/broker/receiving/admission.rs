@@ -1,5 +1,5 @@
 //! Finds the id, the ordering key and the inbox row of a delivery. If one of the user's functions
-//! fails or panics, the message is queued with that error, and the run goes on.
+//! fails or panics, the message is queued with that error, and the run continues.
 
 use crate::consumer::{
     BoxError, Error, ErrorKind, Failure, Message, MessageId,

@@ -140,7 +140,7 @@ impl Undo {
         Ok(Some(format!("{} is not an inbox. {effect}.", self.name)))
     }
 
-    /// Adds the cost of the rows that must move, and what stands in their way. It reads all
+    /// Adds the cost of the rows that must move, and what blocks their move. It reads all
     /// partitions.
     async fn assess_moves(
         &self,

@@ -200,7 +200,7 @@ impl<'a> Mover<'a> {
         let statement = self.batch_sql(leaf, after, before);
         let batch: Batch = match session.fetch_json(&role, statement, MAX_STANDSTILL).await {
             Ok(batch) => batch,
-            // A consumer was in the way. The next pass visits these pages again.
+            // A consumer has blocked the move. The next pass visits these pages again.
             Err(error) if error.kind == ErrorKind::Busy => return Ok(None),
             // The search for an explanation would need the server too.
             Err(error) if error.kind == ErrorKind::Unreachable => return Err(error),

@@ -47,7 +47,7 @@ pub(super) fn explain_pause(pause: &Pause) -> Finding {
     Finding::change(cause, "Run `inboxd resume`")
 }
 
-/// The objects, publications, partitions and missing privileges that stand in the way.
+/// The objects, publications, partitions and missing privileges that prevent an undo.
 pub(super) async fn check_surroundings(
     session: &mut Session,
     inbox: &Inbox,
@@ -231,7 +231,7 @@ fn check_dependent(Dependent { kind, name }: &Dependent) -> Option<Finding> {
         DependentKind::IncomingForeignKey => format!("the foreign key {name} references the inbox"),
         DependentKind::View => format!("the view {name} depends on the inbox"),
         DependentKind::Rule | DependentKind::User => format!("{name} depends on the inbox"),
-        // These stand in the way of an adoption only.
+        // These prevent an adoption only.
         DependentKind::PartialConstraint
         | DependentKind::PartitionTrigger
         | DependentKind::UnqualifiedFunction

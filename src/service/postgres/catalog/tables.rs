@@ -14,7 +14,7 @@ use crate::service::{
 /// The combined result of `tables.sql`, `publications.sql`, `roles.sql` and `sequences.sql`.
 #[derive(Deserialize)]
 struct Rows {
-    /// Each is parsed by itself, so that one table cannot hide the others.
+    /// Each is parsed separately, so that one table cannot hide the others.
     tables: Vec<Value>,
     detached: Vec<Relation>,
     publications: Vec<Publication>,

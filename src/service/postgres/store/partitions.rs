@@ -60,7 +60,7 @@ pub(crate) fn save_sql(inbox: &Inbox, conditions: Conditions, since_last_run: Du
 
 /// Records the losses for which there was no row, because the schema `inboxd` was lost too.
 pub(crate) fn save_unrecorded_losses_sql(inbox: &Inbox) -> impl Iterator<Item = Sql> {
-    let losses = inbox.partitions.iter().filter(|lost| lost.is_stand_in());
+    let losses = inbox.partitions.iter().filter(|lost| lost.is_unrecorded());
     losses.map(|lost| {
         sql!(
             "insert into inboxd.partitions (inbox, name, table_oid, range, is_removing)

@@ -222,6 +222,8 @@ pub(super) struct ChangedPolicy {
     pending_change: Option<String>,
     /// What to know about the change, for example that the new policy keeps less data.
     warnings: Vec<String>,
+    /// What a new retention period means for the ids that a UUIDv7 inbox accepts.
+    accepted_ids: Option<String>,
 }
 
 /// Changes the settings given in the body, such as `{"retention": "30d"}`. Returns the new policy.
@@ -245,6 +247,7 @@ pub(super) async fn change_policy(
     Ok(Json(ChangedPolicy {
         warnings: changed.warnings(),
         pending_change: changed.pending_change,
+        accepted_ids: changed.accepted_ids,
         policy: changed.policy,
     }))
 }

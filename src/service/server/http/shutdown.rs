@@ -13,7 +13,7 @@ use tokio_util::sync::CancellationToken;
 use super::error::ApiError;
 use crate::service::error::Error;
 
-/// How long a request in progress may go on after the shutdown has begun.
+/// How long a request in progress may continue after the shutdown has begun.
 pub(super) const GRACE: Duration = Duration::from_secs(4);
 
 /// Middleware that ends a request which outlasts [`GRACE`]. Each command is safe to interrupt.
