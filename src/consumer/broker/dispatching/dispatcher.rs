@@ -4,7 +4,7 @@
 use std::{pin::pin, time::Duration};
 
 use futures_util::{
-    Stream, StreamExt, TryStreamExt,
+    FutureExt, Stream, StreamExt, TryStreamExt,
     future::{OptionFuture, join_all},
     stream::FuturesUnordered,
 };
@@ -110,10 +110,10 @@ impl<'a, R: Receipt> Dispatcher<'a, R> {
                         acks.push(acknowledge(settled));
                     }
                 }
-                next = deliveries.try_next(), if wants_delivery => match next? {
-                    Some(received) => self.enqueue(received),
-                    None => self.has_source_ended = true,
-                },
+                next = deliveries.try_next(), if wants_delivery => {
+                    self.enqueue(next?);
+                    self.enqueue_available(&mut deliveries)?;
+                }
                 Some(()) = acks.next() => {}
                 // The next turn starts the batch.
                 Some(()) = batch_is_due => {}
@@ -123,8 +123,29 @@ impl<'a, R: Receipt> Dispatcher<'a, R> {
         }
     }
 
-    /// Queues a delivery, and updates the window from its receipt.
-    fn enqueue(&mut self, received: Received<R>) {
+    /// Queues up to a batch of deliveries that need no wait, which saves each a turn of the loop.
+    fn enqueue_available(
+        &mut self,
+        deliveries: &mut (impl Stream<Item = Result<Received<R>, Error>> + Unpin),
+    ) -> Result<(), Error> {
+        for _ in 1..self.settings.batch_size {
+            if self.can_receive()
+                && let Some(next) = deliveries.try_next().now_or_never()
+            {
+                self.enqueue(next?);
+            } else {
+                break;
+            }
+        }
+        Ok(())
+    }
+
+    /// Queues a delivery, and updates the window from its receipt. `None` is the end of the source.
+    fn enqueue(&mut self, next: Option<Received<R>>) {
+        let Some(received) = next else {
+            self.has_source_ended = true;
+            return;
+        };
         self.window = self.settings.demand.prefetch.min(received.receipt.window());
         let arrival = admission::admit(self.settings, received);
         self.queue.push(arrival);
