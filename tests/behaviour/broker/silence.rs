@@ -17,7 +17,7 @@ const LIMIT: Duration = Duration::from_secs(5);
 const MESSAGES_PER_CASE: usize = 4;
 
 /// Delivers nothing before the token's signal.
-struct Gated(MemorySource, CancellationToken);
+pub(super) struct Gated(pub(super) MemorySource, pub(super) CancellationToken);
 
 impl Source for Gated {
     const SYSTEM: &'static str = "gated";

@@ -6,7 +6,11 @@ use inboxd::consumer::broker::MemorySource;
 use sqlx::Executor;
 use tokio::time::sleep;
 
-use super::{health::trickle, silence::pool_of_one, *};
+use super::{
+    health::trickle,
+    silence::{Gated, pool_of_one},
+    *,
+};
 
 /// Longer than the consumer needs to test the server and to report the result.
 const DELAY: Duration = Duration::from_secs(20);
@@ -101,7 +105,20 @@ async fn process_undisturbed(
         calls.fetch_add(1, Ordering::SeqCst);
         handler(transaction, delivery)
     };
-    let watch = never_pauses(&health, PATIENCE);
-    consumer.run(source.clone(), watch, counting).await.unwrap();
+    let gate = CancellationToken::new();
+    let watch = async {
+        // Until its first connection is back, a pool with room would try to open a second one.
+        working(&health).await;
+        eventually("an idle connection", async || {
+            (pool.num_idle() == 1).then_some(())
+        })
+        .await;
+        gate.cancel();
+        never_pauses(&health, PATIENCE).await;
+    };
+    consumer
+        .run(Gated(source.clone(), gate.clone()), watch, counting)
+        .await
+        .unwrap();
     assert_eq!((calls.into_inner(), source.acknowledged()), (1, 1));
 }

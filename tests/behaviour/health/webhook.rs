@@ -5,7 +5,9 @@ use std::time::Duration;
 use serde_json::Value;
 use tokio::sync::mpsc;
 
-use crate::support::{Database, PATIENCE, Proxy, ServerSide, Service, inboxd, scenario::Scenario};
+use crate::support::{
+    Database, PATIENCE, Proxy, ServerSide, Service, free_port, inboxd, scenario::Scenario,
+};
 
 /// It concerns only tomorrow, so a test insert at that moment causes no post of its own.
 const BREAK: &str = "create unique index mine on inbox_2027_03_02 (topic)";
@@ -151,8 +153,11 @@ async fn after_an_abandoned_session() {
     let (scenario, mut receiver) = (Scenario::inbox().await, Receiver::start().await);
     let proxy = Proxy::start(scenario.server.port).await;
     let _service = serve_by_default(&scenario, &receiver, proxy.port).await;
+    // If new connections worked, the service could end its old session itself.
+    proxy.redirect(free_port());
     proxy.silence(ServerSide::Open);
     receiver.wait_for("failing").await;
+    proxy.redirect(scenario.server.port);
     receiver.wait_for("healthy").await;
     wait_until_stored(&scenario, "healthy").await;
 

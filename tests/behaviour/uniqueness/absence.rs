@@ -25,8 +25,8 @@ async fn sixty_days_without_a_run_cost_no_insert_and_no_retention() {
     }
     assert_eq!(
         scenario.inboxd(&["status"]).run().await.code,
-        Some(1),
-        "a warning"
+        Some(2),
+        "the partitions are used up"
     );
     scenario.run().await;
     assert_eq!(scenario.problems().await, [""; 0]);
