@@ -285,8 +285,14 @@ async fn every_command_and_snippet_works() {
         .execute("create role inboxd login; create role orders login")
         .await;
     let mut unused = BTreeSet::from(NOT_RUN.map(|(text, _)| text));
-    // `orms.rs`, `guides.rs`, `tests/deployments` and `neighbours` run these pages' snippets.
-    let run_elsewhere = ["orms.md", "tutorial.md", "installing.md", "replication.md"];
+    // `orms.rs`, `guides.rs`, `tests/deployments` and `tests/behaviour` run these pages' snippets.
+    let run_elsewhere = [
+        "orms.md",
+        "tutorial.md",
+        "installing.md",
+        "replication.md",
+        "uuidv7.md",
+    ];
     let is_run_here = |page: &&PathBuf| !run_elsewhere.iter().any(|name| page.ends_with(name));
     for page in pages(false).iter().filter(is_run_here) {
         for (language, mut snippet) in snippets(&std::fs::read_to_string(page).unwrap()) {
