@@ -10,7 +10,8 @@ type Find = dyn Fn(&RawDelivery) -> Option<MessageId> + Send + Sync;
 /// duplicates.
 ///
 /// A message without a valid id is dead-lettered, unless the consumer is
-/// [paused](super#if-every-message-fails). [`MessageId::new`] describes which ids are valid.
+/// [paused](crate::consumer::broker#if-every-message-fails). [`MessageId::new`] describes which ids
+/// are valid.
 ///
 /// # Examples
 /// ```
@@ -47,8 +48,8 @@ impl IdSource {
             .with_place("the property message-id or the header Nats-Msg-Id")
     }
 
-    /// Uses the message's [position](super::Delivery::position) in the Kafka topic or the JetStream
-    /// stream as its id. RabbitMQ messages have no position.
+    /// Uses the message's [position](crate::consumer::broker::Delivery::position) in the Kafka
+    /// topic or the JetStream stream as its id. RabbitMQ messages have no position.
     ///
     /// Such an id detects a redelivery by the broker, but not a message that the producer has sent
     /// twice. Offsets and sequence numbers repeat if a topic or a stream is created again, so the
