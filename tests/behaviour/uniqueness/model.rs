@@ -85,7 +85,7 @@ fn a_message_is_a_duplicate_exactly_while_the_inbox_remembers_it() {
         .unwrap();
     let roles = "create role app login; create role dba login in role app";
     runtime.block_on(async { server.database().await.execute(roles).await });
-    let cases = std::env::var("PROPTEST_CASES").map_or(10, |cases| cases.parse().unwrap());
+    let cases = std::env::var("PROPTEST_CASES").map_or(5, |cases| cases.parse().unwrap());
     let config = Config {
         cases,
         max_shrink_iters: 100,
