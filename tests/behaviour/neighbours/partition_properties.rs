@@ -162,9 +162,9 @@ async fn a_new_partition_has_the_storage_parameters_of_the_newest_one() {
         .execute("alter table inbox_2027_03_03 set (parallel_workers = 3)")
         .await;
     scenario.live_days(1).await;
-    let options = "select array(select unnest(day.reloptions || toast.reloptions) order by 1)
-        from pg_class as day join pg_class as toast on toast.oid = day.reltoastrelid
-        where day.relname = 'inbox_2027_03_04'";
+    let options = "select array(select unnest(heap.reloptions || toast.reloptions) order by 1)
+        from pg_class as heap join pg_class as toast on toast.oid = heap.reltoastrelid
+        where heap.relname = 'inbox_2027_03_04'";
     assert_eq!(
         scenario.app.value::<Vec<String>>(options).await,
         [

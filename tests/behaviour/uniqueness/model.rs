@@ -359,8 +359,8 @@ impl<'a> World<'a> {
         self.partition_removed = true;
         // A partition that was taken once has no marker, so a plain detach takes it again.
         let is_taken = format!(
-            "select day is not null and obj_description(day, 'pg_class') is null
-             from to_regclass('{}') as day",
+            "select relation is not null and obj_description(relation, 'pg_class') is null
+             from to_regclass('{}') as relation",
             partition.0
         );
         if self.database.value(&is_taken).await {

@@ -44,7 +44,7 @@ impl Moves {
 
         let query = sql!(
             "select json_build_object('rows', sum(rows), 'bytes', sum(bytes))
-             from ({sizes}) as day (rows, bytes)",
+             from ({sizes}) as partitions (rows, bytes)",
             sizes = Sql::join(sizes, " union all "),
         );
         scan_limit::fetch_json(session, &inbox.parent, query).await
