@@ -1,5 +1,5 @@
-//! Begins and commits transactions safely. sqlx alone can leak an open transaction, can report a
-//! rollback as a commit, and keeps silent or read-only connections in its pool.
+//! Begins and commits transactions safely. sqlx alone can report a rollback as a commit, and keeps
+//! silent or read-only connections in its pool.
 
 use std::{
     ops::{Deref, DerefMut},
@@ -128,23 +128,19 @@ impl Lease {
     /// Takes a connection from the pool and begins a transaction. The statements in `settings` run
     /// at the start of this transaction and of each later one.
     pub(super) async fn begin(pool: &PgPool, settings: String) -> Result<Self, Error> {
-        let connection = PooledConnection::acquire(pool)
+        let mut connection = PooledConnection::acquire(pool)
             .await
             .map_err(|error| Error::from_stage(Stage::Begin, error).explain_pool_timeout())?;
         let statement = AssertSqlSafe(format!("begin; {settings}")).into_sql_str();
-
-        // The lease exists before BEGIN is sent, so that it rolls back if this future is dropped.
-        let mut lease = Self {
-            connection: SharedConnection(Arc::new(Mutex::new(connection))),
-            settings,
-            is_in_use: true,
-            acquired_at: Instant::now(),
-        };
-        let mut transaction = lease.transaction()?;
-        PgTransactionManager::begin(&mut transaction, Some(statement))
+        PgTransactionManager::begin(&mut connection, Some(statement))
             .await
             .map_err(|error| Error::from_stage(Stage::Begin, error))?;
-        Ok(lease)
+        Ok(Self {
+            connection: SharedConnection(Arc::new(Mutex::new(connection))),
+            settings,
+            is_in_use: false,
+            acquired_at: Instant::now(),
+        })
     }
 
     /// Replaces the settings, for the open transaction and for each later one.
@@ -265,15 +261,9 @@ async fn roll_back_or_close(connection: &mut PooledConnection) -> sqlx::Result<(
 
 /// Sends ROLLBACK, and waits for the server's answer.
 async fn roll_back(connection: &mut PgConnection) -> sqlx::Result<()> {
-    if connection.is_in_transaction() {
-        queue_rollback(connection);
-        // The ping sends the queued rollback, and waits for its answer.
-        connection.ping().await?;
-    } else {
-        // If BEGIN was cancelled midway, the server may have a transaction that sqlx missed.
-        connection.execute("rollback").await?;
-    }
-    Ok(())
+    queue_rollback(connection);
+    // The ping sends the queued rollback, and waits for its answer.
+    connection.ping().await
 }
 
 /// Commits a transaction that was begun with `pool.begin()`, and returns an error if the server

@@ -297,3 +297,19 @@ async fn calls_that_are_dropped_leave_no_open_transaction_in_the_pool() {
         where inbox.topic is null or work.message_id is null and inbox.topic = 'orders'";
     assert_eq!(database.value::<i64>(unequal).await, 0);
 }
+
+/// The README's example begins its own transaction, which sqlx 0.9.0 could leave open.
+#[tokio::test]
+async fn a_cancelled_begin_loses_no_later_write_of_the_application() {
+    let database = database().await;
+    database.execute("create table writes ()").await;
+    let pool = pool(&database, 1).await;
+    for round in 0..50 {
+        drop_after(round % 10 + 1, pool.begin()).await;
+        let write = sqlx::query("insert into writes default values");
+        write.execute(&pool).await.unwrap();
+    }
+    pool.close().await;
+    let stored: i64 = database.value("select count(*) from writes").await;
+    assert_eq!(stored, 50);
+}
