@@ -111,17 +111,6 @@ impl Error {
         self
     }
 
-    /// Whether the message was rejected with `Failure::reject`. Any other rejection is only a
-    /// suspicion, because a wrong setting or a changed inbox rejects every message in the same way.
-    pub(super) fn is_final_rejection(&self) -> bool {
-        self.kind == ErrorKind::Rejected && matches!(self.find(), Some(Request::Reject(_)))
-    }
-
-    /// Whether the cause is an error that PostgreSQL has sent.
-    pub(super) fn is_from_server(&self) -> bool {
-        causes::server_error(&*self.cause).is_some()
-    }
-
     pub(super) fn is_statement_timeout(&self) -> bool {
         classify::is_statement_timeout(&*self.cause)
     }

@@ -4,6 +4,10 @@
 //! Only the insert decides whether a message is new. It is never retried outside its transaction,
 //! because a retry could find the first attempt's row and wrongly report a duplicate.
 
+#[cfg(feature = "broker")]
+mod for_broker;
+mod table;
+
 use std::{
     slice,
     sync::{Arc, Mutex},
@@ -13,6 +17,9 @@ use std::{
 use chrono::TimeDelta;
 use sqlx::{Connection, Executor, PgConnection, PgPool};
 
+#[cfg(feature = "broker")]
+pub(super) use self::for_broker::{NameColumn, ServerLimits};
+use self::table::{Table, Target};
 use super::{
     backoff::Backoff,
     batch,
@@ -23,7 +30,6 @@ use super::{
     message::Message,
     metrics::Metrics,
     outcome::{Claim, Outcome},
-    table::{Table, Target},
     transaction::{HandlerTransaction, Lease, SharedConnection},
 };
 use crate::{
@@ -80,24 +86,13 @@ pub enum Isolation {
 /// ```
 #[derive(Debug, Clone)]
 pub struct Inbox {
-    pub(super) target: Target,
-    pub(super) metrics: Metrics,
-    pub(super) lock_timeout: Duration,
-    /// The `idle_in_transaction_session_timeout` of each transaction. Only a `Consumer` sets it,
-    /// because no other transaction has a time limit.
-    pub(super) idle_timeout: Option<Duration>,
+    target: Target,
+    metrics: Metrics,
+    lock_timeout: Duration,
     isolation: Option<Isolation>,
     retention: Option<TimeDelta>,
     /// The columns and keys of the table, once they have been read. Clones share them.
     cached_table: Arc<Mutex<Option<Arc<Table>>>>,
-}
-
-/// The result of a transaction that was committed.
-pub(super) struct Committed<T> {
-    /// The connection, which can be used for the next transaction.
-    pub(super) lease: Lease,
-    pub(super) claims: Vec<Claim>,
-    pub(super) value: T,
 }
 
 impl Inbox {
@@ -131,7 +126,6 @@ impl Inbox {
                 uses_prepared_statements: true,
             },
             lock_timeout: DEFAULT_LOCK_TIMEOUT,
-            idle_timeout: None,
             isolation: None,
             retention: None,
             cached_table: Arc::default(),
@@ -243,7 +237,7 @@ impl Inbox {
         let messages = slice::from_ref(message);
         let handle = move |transaction, _new| handler(transaction);
         match self.process_with_retries(pool, messages, handle).await {
-            Ok(committed) => Ok(committed.value),
+            Ok((_, outcome)) => Ok(outcome),
             Err(error) => {
                 self.metrics.record_failure(error.kind);
                 Err(error)
@@ -311,8 +305,8 @@ impl Inbox {
             // One handler call covers the whole part, so no message can be singled out.
             let evidence = batch::Evidence::default();
             match self.process_with_retries(pool, part, handle).await {
-                Ok(committed) => {
-                    for claim in committed.claims {
+                Ok((claims, _)) => {
+                    for claim in claims {
                         results.push(Ok(claim.into_outcome()));
                     }
                 }
@@ -425,35 +419,27 @@ impl Inbox {
         Err(self.refine_claim_error(error, messages))
     }
 
-    /// Takes a connection from the pool, and begins a transaction with this inbox's settings.
-    pub(super) async fn begin(&self, pool: &PgPool) -> Result<Lease, Error> {
-        Lease::begin(pool, self.transaction_settings_sql()).await
-    }
-
-    pub(super) fn transaction_settings_sql(&self) -> String {
+    /// The statements that start each transaction that the library begins.
+    fn transaction_settings_sql(&self, lock_timeout: Duration) -> String {
         let isolation = match self.isolation {
             None => "",
             Some(Isolation::RepeatableRead) => "set transaction isolation level repeatable read;",
             Some(Isolation::Serializable) => "set transaction isolation level serializable;",
         };
-        let mut sql = isolation.to_owned();
-        sql += &set_timeout_sql("lock_timeout", self.lock_timeout);
-        if let Some(timeout) = self.idle_timeout {
-            sql += &set_timeout_sql("idle_in_transaction_session_timeout", timeout);
-        }
-        sql
+        isolation.to_owned() + &set_timeout_sql("lock_timeout", lock_timeout)
     }
 
     /// Inserts the messages into the inbox, calls `handle` with the indexes of the new ones, and
-    /// commits. After an error it rolls back.
+    /// commits. Returns the claims and the value of `handle`. After an error it rolls back, and the
+    /// lease must not be used again.
     ///
     /// Every message that the library processes goes through this function.
     pub(super) async fn transact<T, F>(
         &self,
-        mut lease: Lease,
+        lease: &mut Lease,
         messages: &[Message],
         handle: impl FnOnce(SharedConnection, Vec<usize>) -> F,
-    ) -> Result<Committed<T>, Error>
+    ) -> Result<(Vec<Claim>, T), Error>
     where
         F: Future<Output = Result<T, Error>>,
     {
@@ -472,21 +458,14 @@ impl Inbox {
         match work.await {
             Ok((claims, value)) => {
                 self.metrics.record_commit(&claims, start.elapsed());
-                Ok(Committed {
-                    lease,
-                    claims,
-                    value,
-                })
+                Ok((claims, value))
             }
             Err(error) => Err(lease.abort(error).await),
         }
     }
 
     /// Reads the table's columns and keys from the database, and caches them.
-    pub(super) async fn read_table(
-        &self,
-        connection: &mut PgConnection,
-    ) -> Result<Arc<Table>, Error> {
+    async fn read_table(&self, connection: &mut PgConnection) -> Result<Arc<Table>, Error> {
         let result = Table::read(&self.target, connection).await;
         let table = Arc::new(result.map_err(Error::explain_missing_inbox)?);
         *lock(&self.cached_table) = Some(Arc::clone(&table));
@@ -499,14 +478,15 @@ impl Inbox {
         pool: &PgPool,
         messages: &[Message],
         handler: impl FnOnce(HandlerTransaction, Vec<usize>) -> F + Clone,
-    ) -> Result<Committed<Outcome<T>>, Error>
+    ) -> Result<(Vec<Claim>, Outcome<T>), Error>
     where
         F: Future<Output = Result<T, E>>,
         E: Into<BoxError>,
     {
         let mut attempt = 1;
         loop {
-            let lease = self.begin(pool).await?;
+            let settings = self.transaction_settings_sql(self.lock_timeout);
+            let mut lease = Lease::begin(pool, settings).await?;
             let handler = handler.clone();
             let handle = |connection: SharedConnection, new: Vec<usize>| async move {
                 if new.is_empty() {
@@ -517,10 +497,11 @@ impl Inbox {
                     .await?;
                 Ok(Outcome::Processed(value))
             };
-            let error = match self.transact(lease, messages, handle).await {
+            let error = match self.transact(&mut lease, messages, handle).await {
                 Err(error) if error.kind == ErrorKind::Conflict && attempt < MAX_ATTEMPTS => error,
                 result => return result,
             };
+            drop(lease);
 
             let inbox = self.target.name.to_string();
             tracing::debug!(inbox, attempt, %error, "retrying the transaction after a conflict");

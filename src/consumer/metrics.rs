@@ -2,18 +2,16 @@
 
 use std::{sync::Arc, time::Duration};
 
-use metrics::{
-    Unit, counter, describe_counter, describe_gauge, describe_histogram, gauge, histogram,
-};
+use metrics::{Unit, counter, describe_counter, describe_gauge, describe_histogram, histogram};
 
 use super::{kind::ErrorKind, outcome::Claim};
 
 const MESSAGES: &str = "inboxd_consumer_messages_total";
 const DURATION: &str = "inboxd_consumer_duration_seconds";
 const RETRIES: &str = "inboxd_consumer_retries_total";
-const DEAD_LETTERS: &str = "inboxd_consumer_dead_letters_total";
-const WAITING: &str = "inboxd_consumer_waiting_messages";
-const OLDEST: &str = "inboxd_consumer_oldest_waiting_seconds";
+pub(super) const DEAD_LETTERS: &str = "inboxd_consumer_dead_letters_total";
+pub(super) const WAITING: &str = "inboxd_consumer_waiting_messages";
+pub(super) const OLDEST: &str = "inboxd_consumer_oldest_waiting_seconds";
 
 /// Registers the descriptions and units of the consumer's metrics with the installed recorder of
 /// the crate `metrics` 0.24.
@@ -68,7 +66,7 @@ pub fn describe_metrics() {
 /// Records the series of one inbox.
 #[derive(Debug, Clone)]
 pub(super) struct Metrics {
-    inbox: Arc<str>,
+    pub(super) inbox: Arc<str>,
 }
 
 impl Metrics {
@@ -92,17 +90,6 @@ impl Metrics {
 
     pub(super) fn record_retry(&self, kind: ErrorKind) {
         counter!(RETRIES, "inbox" => self.inbox.clone(), "reason" => kind.label()).increment(1);
-    }
-
-    pub(super) fn record_dead_letter(&self, kind: ErrorKind) {
-        let reason = kind.label();
-        counter!(DEAD_LETTERS, "inbox" => self.inbox.clone(), "reason" => reason).increment(1);
-    }
-
-    pub(super) fn record_waiting(&self, consumer: &str, messages: usize, oldest: Duration) {
-        let labels = [("inbox", self.inbox.clone()), ("consumer", consumer.into())];
-        gauge!(WAITING, &labels).set(messages as f64);
-        gauge!(OLDEST, &labels).set(oldest);
     }
 
     fn record_messages(&self, result: &'static str, count: usize) {

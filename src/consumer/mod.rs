@@ -14,10 +14,6 @@
 //! ordinary table that has a unique key.
 //!
 #![cfg_attr(not(feature = "broker"), doc = "[`broker`]: crate#features")]
-#![cfg_attr(
-    not(feature = "broker"),
-    allow(dead_code, reason = "some shared items serve only `broker`")
-)]
 #![warn(missing_debug_implementations, unnameable_types)]
 
 mod backoff;
@@ -37,7 +33,6 @@ mod outcome;
 mod pool;
 mod retry_rules;
 mod sqlstate;
-mod table;
 mod transaction;
 
 use std::sync::{Mutex, MutexGuard, PoisonError};

@@ -4,7 +4,7 @@
 use std::{
     ops::{Deref, DerefMut},
     sync::Arc,
-    time::{Duration, Instant},
+    time::Duration,
 };
 
 use sqlx::{
@@ -121,7 +121,6 @@ pub(super) struct Lease {
     settings: String,
     /// True if a statement may be running, so that a drop must wait for the rollback's answer.
     is_in_use: bool,
-    acquired_at: Instant,
 }
 
 impl Lease {
@@ -139,23 +138,7 @@ impl Lease {
             connection: SharedConnection(Arc::new(Mutex::new(connection))),
             settings,
             is_in_use: false,
-            acquired_at: Instant::now(),
         })
-    }
-
-    /// Replaces the settings, for the open transaction and for each later one.
-    pub(super) async fn change_settings(&mut self, settings: String) -> Result<(), Error> {
-        self.settings.clone_from(&settings);
-        self.transaction()?
-            .execute(AssertSqlSafe(settings))
-            .await
-            .map_err(Error::from_own_statement)?;
-        Ok(())
-    }
-
-    /// How long the connection has been out of the pool.
-    pub(super) fn age(&self) -> Duration {
-        self.acquired_at.elapsed()
     }
 
     /// Returns a handle with which the connection can be lent to handlers. The lease then counts as
@@ -181,7 +164,7 @@ impl Lease {
     }
 
     /// Rolls back after an error. Returns that error, corrected if the connection was lost.
-    pub(super) async fn abort(mut self, mut error: Error) -> Error {
+    pub(super) async fn abort(&mut self, mut error: Error) -> Error {
         let Ok(HandlerTransaction(mut connection)) = self.transaction() else {
             // The handler still has the connection. Dropping the lease rolls back after it.
             return error;

@@ -17,12 +17,9 @@ use super::{
     retrying::pause::Pause,
     settings::{HandlerKind, Settings},
     source::Source,
-    timeouts,
+    timeouts::{self, LONGEST_WAIT},
 };
-use crate::consumer::{
-    BoxError, Error, HandlerTransaction, Inbox,
-    backoff::{Backoff, LONGEST_WAIT},
-};
+use crate::consumer::{BoxError, Error, HandlerTransaction, Inbox, backoff::Backoff};
 
 /// Receives messages from a broker, and runs a handler for each message that is not a duplicate.
 ///

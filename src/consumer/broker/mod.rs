@@ -162,10 +162,12 @@ mod checking;
 mod consumer;
 mod delivery;
 mod dispatching;
+mod error;
 mod health;
 #[cfg(feature = "kafka")]
 mod kafka;
 mod memory;
+mod metrics;
 #[cfg(feature = "nats")]
 mod nats;
 mod panics;
@@ -191,8 +193,6 @@ pub use memory::{MemoryReceipt, MemorySource};
 pub use nats::{NatsReceipt, NatsSource};
 #[cfg(feature = "rabbitmq")]
 pub use rabbitmq::{RabbitReceipt, RabbitSource};
-#[cfg(feature = "kafka")]
-pub use rdkafka;
 pub use receiving::id_source::IdSource;
 pub use retrying::dead_letter::{ID_HEADER, REASON_HEADER};
 pub use source::{Demand, Receipt, Received, Source, SourceError};

@@ -9,7 +9,7 @@ use super::{
     delivery::Delivery, receiving::id_source::IdSource, retrying::retry_limits::RetryPolicy,
     source::Demand,
 };
-use crate::consumer::{BoxError, Inbox};
+use crate::consumer::{BoxError, Inbox, inbox::ServerLimits};
 
 // The methods of `Consumer` document these defaults.
 const MAX_DEFAULT_CONCURRENCY: usize = 10;
@@ -36,6 +36,8 @@ pub(crate) struct Settings {
     /// Whether the inbox's key has the name. The check at the start finds that out.
     pub(crate) is_name_in_key: bool,
     pub(crate) inbox: Inbox,
+    /// The check at the start chooses them.
+    pub(in crate::consumer) server_limits: ServerLimits,
     pub(crate) pool: PgPool,
     pub(crate) id_source: IdSource,
     pub(crate) find_key: Option<Box<FindKey>>,
@@ -60,6 +62,7 @@ impl Settings {
             name_column: None,
             is_name_in_key: false,
             inbox,
+            server_limits: ServerLimits::default(),
             pool,
             id_source,
             find_key: None,

@@ -2,16 +2,25 @@
 
 use std::time::Duration;
 
-use sqlx::PgPool;
 use tokio::time::timeout;
 
-use crate::consumer::{BoxError, Error, ErrorKind, Inbox, transaction::Lease};
+use super::settings::Settings;
+use crate::consumer::{BoxError, Error, ErrorKind, backoff::Backoff, transaction::Lease};
 
 /// The timeout for short requests to the broker or the database, such as an ack or a BEGIN.
 pub(crate) const ANSWER_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The timeout for connecting to the broker and subscribing.
 pub(crate) const CONNECT_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// Waits are capped at one year, so that adding one to the current time cannot overflow.
+pub(crate) const LONGEST_WAIT: Duration = Duration::from_secs(365 * 24 * 3_600);
+
+/// The pauses between the retries of a message, a connection or a dead letter.
+pub(super) const DEFAULT_BACKOFF: Backoff = Backoff {
+    first: Duration::from_millis(200),
+    longest: Duration::from_secs(10),
+};
 
 /// Even an overdue shutdown waits this long for the broker to take back the messages.
 const SHORTEST_DISCONNECT: Duration = Duration::from_secs(2);
@@ -40,10 +49,11 @@ pub(crate) fn for_disconnect(time_left: Duration) -> Duration {
 
 /// Begins a transaction. The time limit is the pool's own for a connection, plus
 /// [`ANSWER_TIMEOUT`] for the BEGIN.
-pub(crate) async fn begin(inbox: &Inbox, pool: &PgPool) -> Result<Lease, Error> {
-    let acquire_timeout = pool.options().get_acquire_timeout();
+pub(crate) async fn begin(settings: &Settings) -> Result<Lease, Error> {
+    let acquire_timeout = settings.pool.options().get_acquire_timeout();
     let limit = acquire_timeout.saturating_add(ANSWER_TIMEOUT);
-    await_database(limit, inbox.begin(pool)).await
+    let settings_sql = settings.inbox.settings_sql(&settings.server_limits);
+    await_database(limit, Lease::begin(&settings.pool, settings_sql)).await
 }
 
 /// Waits for the database. After `limit` it fails with `Unavailable`, which counts as an outage.

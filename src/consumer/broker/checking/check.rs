@@ -1,9 +1,9 @@
 //! Checks the inbox before the consumer subscribes, so that wrong settings cost no delivery. Keeps
 //! checking the database while the consumer runs.
 
-use std::{collections::BTreeSet, time::Duration};
+use std::time::Duration;
 
-use sqlx::PgConnection;
+use sqlx::{AssertSqlSafe, Executor, PgConnection};
 use tokio::time::sleep;
 
 use super::{
@@ -13,11 +13,10 @@ use super::{
 };
 use crate::consumer::{
     Error, ErrorKind,
-    backoff::Backoff,
     broker::{
         health::{Health, Problem},
         settings::Settings,
-        timeouts::{self, ANSWER_TIMEOUT},
+        timeouts::{self, ANSWER_TIMEOUT, DEFAULT_BACKOFF},
     },
     retry_rules::Blame,
 };
@@ -28,9 +27,6 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(10);
 /// The pause after a failed check. It is short, because after a failover each check rids the pool
 /// of a silent connection.
 const RECHECK_INTERVAL: Duration = Duration::from_secs(1);
-
-/// The column that stores the consumer's name, if the inbox has it in a key.
-const DEFAULT_NAME_COLUMN: &str = "consumer";
 
 /// Waits until the database is reachable, and checks the inbox's key, columns and privileges.
 /// Completes the settings with what it finds. A temporary error is reported to `health` and
@@ -45,7 +41,7 @@ pub(crate) async fn wait_for_inbox(settings: &mut Settings, health: &Health) -> 
         }
         health.report(Problem::Database, error);
         failures += 1;
-        sleep(Backoff::DEFAULT.pause_after(failures)).await;
+        sleep(DEFAULT_BACKOFF.pause_after(failures)).await;
     }
     health.resolve(Problem::Database);
     Ok(())
@@ -75,14 +71,17 @@ pub(crate) async fn watch_database(settings: &Settings, health: &Health) -> Erro
 /// Makes one attempt to check the inbox and register the consumer's name. It also completes
 /// `settings` with the name column and the server's time limits.
 async fn check_at_start(settings: &mut Settings) -> Result<(), Error> {
-    let mut lease = timeouts::begin(&settings.inbox, &settings.pool).await?;
+    let mut lease = timeouts::begin(settings).await?;
     let check = async {
-        server_limits::choose(settings, &mut *lease.transaction()?).await?;
-        // This transaction needs the limits too, or a lost commit would keep the name locked.
-        let limits = settings.inbox.transaction_settings_sql();
-        lease.change_settings(limits).await?;
-
         let mut transaction = lease.transaction()?;
+        settings.server_limits = server_limits::choose(settings.timeout, &mut transaction).await?;
+        // This transaction needs the limits too, or a lost commit would keep the name locked.
+        let limits = AssertSqlSafe(settings.inbox.settings_sql(&settings.server_limits));
+        transaction
+            .execute(limits)
+            .await
+            .map_err(Error::from_own_statement)?;
+
         resolve_columns(settings, &mut transaction).await?;
         let protection = names::register(settings, &mut transaction).await?;
         drop(transaction);
@@ -94,7 +93,7 @@ async fn check_at_start(settings: &mut Settings) -> Result<(), Error> {
         Ok(Protection::NameInKey | Protection::Registered) => Ok(()),
         Ok(Protection::Unchecked) => {
             tracing::warn!(
-                inbox = %settings.inbox.target.name,
+                inbox = %settings.inbox.name(),
                 "the consumer cannot check whether another application uses this inbox, because \
                  the schema inboxd, where consumers register their names, does not exist. The \
                  consumer will still process messages. Make sure that each application has its \
@@ -110,7 +109,7 @@ async fn check_at_start(settings: &mut Settings) -> Result<(), Error> {
 
 /// Registers the name again, because the table may have been adopted since the consumer started.
 async fn check_while_running(settings: &Settings) -> Result<(), Error> {
-    let mut lease = timeouts::begin(&settings.inbox, &settings.pool).await?;
+    let mut lease = timeouts::begin(settings).await?;
     let check = async {
         let mut transaction = lease.transaction()?;
         names::register(settings, &mut transaction).await?;
@@ -130,33 +129,18 @@ async fn resolve_columns(
     settings: &mut Settings,
     connection: &mut PgConnection,
 ) -> Result<(), Error> {
-    let table = settings.inbox.read_table(connection).await?;
-    let name_column = match &settings.name_column {
-        Some(column) => Some(column.clone()),
-        None if table.has_key_column(DEFAULT_NAME_COLUMN) => Some(DEFAULT_NAME_COLUMN.to_owned()),
-        None => None,
-    };
-
-    let mut columns: BTreeSet<&str> = settings
+    let columns = settings
         .columns
         .iter()
-        .map(|(column, _)| column.as_str())
+        .map(|(name, _)| name.as_str())
         .collect();
-    if let Some(column) = &name_column {
-        columns.insert(column);
+    let chosen = settings.name_column.as_deref();
+    let check = settings
+        .inbox
+        .check_columns(connection, columns, chosen, &settings.name);
+    if let Some(column) = check.await? {
+        settings.is_name_in_key = column.is_in_key;
+        settings.name_column = Some(column.name);
     }
-    let insert = table.plan(&settings.inbox.target, columns)?;
-
-    let mut is_name_in_key = false;
-    if let Some(column) = &name_column
-        && let Some(key_column) = insert.key_column(column)
-    {
-        // Otherwise every message would be rejected for a name that does not fit.
-        key_column.check_fits(connection, &settings.name).await?;
-        is_name_in_key = true;
-    }
-
-    settings.is_name_in_key = is_name_in_key;
-    settings.name_column = name_column;
     Ok(())
 }

@@ -40,7 +40,7 @@ pub(crate) async fn register(
     }
 
     let registered: String = sqlx::query_scalar(REGISTER)
-        .bind(settings.inbox.target.name.quoted())
+        .bind(settings.inbox.name().quoted())
         .bind(&settings.name)
         .persistent(false)
         .fetch_one(connection)
@@ -67,6 +67,7 @@ fn shared_inbox_error(settings: &Settings, other: &str) -> Error {
          `consumer`. If the two applications never receive the same message, give both the same \
          consumer name. If you are renaming {other:?}, stop that consumer and delete its row from \
          inboxd.consumers",
-        settings.name, settings.inbox.target.name
+        settings.name,
+        settings.inbox.name()
     ))
 }

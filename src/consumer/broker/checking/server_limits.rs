@@ -5,34 +5,29 @@ use std::time::Duration;
 
 use sqlx::PgConnection;
 
-use crate::consumer::{
-    Error,
-    broker::{settings::Settings, timeouts},
-};
+use crate::consumer::{Error, broker::timeouts, inbox::ServerLimits};
 
 const LIMIT_QUERY: &str =
     "select nullif(setting::int, 0) from pg_catalog.pg_settings where name = $1";
 
-/// Sets these limits in the consumer's inbox:
+/// Returns the limits for a consumer whose own time limit is `timeout`:
 ///
 /// 1. The lock timeout is at most half of the other time limits. Otherwise one of those could end a
 ///    lock wait first, which would look like the fault of a slow message.
 /// 2. The server ends a transaction that the consumer has abandoned, which releases its messages.
 ///    If the server has a lower limit for that, it stays in effect.
 pub(super) async fn choose(
-    settings: &mut Settings,
+    timeout: Duration,
     connection: &mut PgConnection,
-) -> Result<(), Error> {
+) -> Result<ServerLimits, Error> {
     let statement_timeout = read_limit(connection, "statement_timeout").await?;
     let idle_timeout = read_limit(connection, "idle_in_transaction_session_timeout").await?;
 
-    let inbox = &mut settings.inbox;
-    let shortest_limit = settings.timeout.min(statement_timeout);
-    inbox.lock_timeout = inbox.lock_timeout.min(shortest_limit / 2);
-
-    let abandoned_after = timeouts::for_abandoned_transaction(settings.timeout);
-    inbox.idle_timeout = (abandoned_after <= idle_timeout).then_some(abandoned_after);
-    Ok(())
+    let abandoned_after = timeouts::for_abandoned_transaction(timeout);
+    Ok(ServerLimits {
+        lock: Some(timeout.min(statement_timeout) / 2),
+        idle_in_transaction: (abandoned_after <= idle_timeout).then_some(abandoned_after),
+    })
 }
 
 /// Reads a time limit of the session. Returns [`Duration::MAX`] if the limit is turned off.

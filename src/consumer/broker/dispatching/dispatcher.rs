@@ -12,7 +12,7 @@ use tokio::time::{Instant, interval, sleep_until};
 
 use super::{
     queue::{Held, Queue},
-    worker::{Ending, Worker},
+    worker::{Ending, SpareLease, Worker},
 };
 use crate::consumer::{
     BoxError, Error, HandlerTransaction,
@@ -26,7 +26,6 @@ use crate::consumer::{
         timeouts,
     },
     lock,
-    transaction::Lease,
 };
 
 /// A busy consumer returns its connection to the pool after this long, so others are not starved.
@@ -46,7 +45,7 @@ pub(crate) struct Dispatcher<'a, R> {
     /// The number of attempts in progress.
     running: usize,
     /// The connection of the batch that has just committed, for the next one.
-    spare_lease: Option<Lease>,
+    spare_lease: Option<SpareLease>,
     has_source_ended: bool,
     /// Whether the loop has seen the shutdown. It then receives nothing more.
     is_stopping: bool,
@@ -173,7 +172,7 @@ impl<'a, R: Receipt> Dispatcher<'a, R> {
         match ending {
             Ending::Settled(lease) => {
                 self.health.resolve(Problem::PrefetchFull);
-                self.spare_lease = lease.filter(|lease| lease.age() < LEASE_TIME);
+                self.spare_lease = lease.filter(|lease| lease.acquired_at.elapsed() < LEASE_TIME);
                 self.queue.mark_settled(&batch);
                 Ok(Some(batch))
             }
@@ -263,7 +262,7 @@ impl<'a, R: Receipt> Dispatcher<'a, R> {
     fn record_waiting(&self) {
         let messages = self.queue.len();
         let oldest = self.queue.age_of_oldest();
-        let metrics = &self.settings.inbox.metrics;
+        let metrics = self.settings.inbox.metrics();
         metrics.record_waiting(&self.settings.name, messages, oldest);
         self.health.set_waiting(Waiting { messages, oldest });
     }

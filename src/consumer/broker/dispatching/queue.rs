@@ -12,7 +12,6 @@ use tokio::time::Instant;
 
 use crate::consumer::{
     Error, Message, MessageId,
-    backoff::LONGEST_WAIT,
     broker::{
         delivery::RawDelivery,
         retrying::{
@@ -21,6 +20,7 @@ use crate::consumer::{
             retry_limits::History,
         },
         source::{Receipt, Received},
+        timeouts::LONGEST_WAIT,
     },
 };
 

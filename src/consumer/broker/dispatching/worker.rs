@@ -10,7 +10,6 @@ use tracing::Span;
 use super::{handlers::Handlers, progress::Progress, queue::Held, span};
 use crate::consumer::{
     BoxError, Error, ErrorKind, HandlerTransaction, Message, MessageId,
-    backoff::Backoff,
     batch::{self, Evidence},
     broker::{
         delivery::Delivery,
@@ -25,9 +24,8 @@ use crate::consumer::{
         },
         settings::Settings,
         source::Receipt,
-        timeouts::{self, ANSWER_TIMEOUT},
+        timeouts::{self, ANSWER_TIMEOUT, DEFAULT_BACKOFF},
     },
-    inbox::Committed,
     lock,
     retry_rules::Blame,
     transaction::Lease,
@@ -55,11 +53,17 @@ pub(crate) struct Worker<'a> {
 /// How an attempt has ended.
 pub(crate) enum Ending {
     /// The batch is done and can be acknowledged. The connection can be reused for the next batch.
-    Settled(Option<Lease>),
+    Settled(Option<SpareLease>),
     /// The batch returns to the consumer's in-memory queue, to be tried again.
     Again,
     /// The run must end with this error.
     Fatal(Error),
+}
+
+/// The connection of a batch that has committed, on which the next transaction has already begun.
+pub(crate) struct SpareLease {
+    lease: Lease,
+    pub(crate) acquired_at: Instant,
 }
 
 /// An attempt that has failed.
@@ -117,7 +121,7 @@ impl Worker<'_> {
         &self,
         batch: &mut [Held<R>],
         attempt: Attempt,
-        spare_lease: Option<Lease>,
+        spare_lease: Option<SpareLease>,
         handler: impl FnOnce(HandlerTransaction, Vec<Delivery>) -> F + Clone,
     ) -> Ending
     where
@@ -150,17 +154,17 @@ impl Worker<'_> {
         &self,
         batch: &mut [Held<R>],
         attempt: Attempt,
-        spare_lease: Option<Lease>,
+        spare_lease: Option<SpareLease>,
         handler: impl FnOnce(HandlerTransaction, Vec<Delivery>) -> F + Clone,
     ) -> Ending
     where
         R: Receipt,
         F: Future<Output = Result<(), BoxError>>,
     {
-        let lease = match spare_lease {
-            Some(lease) => Ok(lease),
+        let (lease, acquired_at) = match spare_lease {
+            Some(spare) => (Ok(spare.lease), spare.acquired_at),
             None => tokio::select! {
-                lease = timeouts::begin(&self.settings.inbox, &self.settings.pool) => lease,
+                lease = timeouts::begin(self.settings) => (lease, Instant::now()),
                 () = self.stopping.cancelled() => return Ending::Again,
             },
         };
@@ -180,9 +184,9 @@ impl Worker<'_> {
             Err(error) => Err(Failed::from(error)),
         };
         match result {
-            Ok(committed) => {
-                self.record_commit(committed.value, attempt);
-                Ending::Settled(Some(committed.lease))
+            Ok((lease, processed)) => {
+                self.record_commit(processed, attempt);
+                Ending::Settled(Some(SpareLease { lease, acquired_at }))
             }
             Err(failed) => self.handle_failure(batch, &spans, failed, attempt).await,
         }
@@ -197,15 +201,15 @@ impl Worker<'_> {
     }
 
     /// Runs the inbox's transaction with a time limit, and calls the handler for the new messages.
-    /// The value of the commit is the number of those messages.
+    /// Returns the lease and the number of those messages.
     async fn transact<R, F>(
         &self,
-        lease: Lease,
+        mut lease: Lease,
         batch: &[Held<R>],
         deliveries: Vec<Delivery>,
         spans: &[Span],
         handler: impl FnOnce(HandlerTransaction, Vec<Delivery>) -> F + Clone,
-    ) -> Result<Committed<usize>, Failed>
+    ) -> Result<(Lease, usize), Failed>
     where
         R: Receipt,
         F: Future<Output = Result<(), BoxError>>,
@@ -214,13 +218,16 @@ impl Worker<'_> {
         let mut handlers = Handlers::new(self.settings, self.system, batch, spans);
         let handle =
             |connection, new_indexes| handlers.run(connection, deliveries, new_indexes, handler);
-        let transaction = self.settings.inbox.transact(lease, &messages, handle);
+        let transaction = self.settings.inbox.transact(&mut lease, &messages, handle);
 
         // The handlers have their own time limit. This longer one catches a silent database.
         let limit = self.settings.timeout.saturating_add(ANSWER_TIMEOUT);
-        let error = match timeout(limit, transaction).await {
-            Ok(Ok(committed)) => return Ok(committed),
+        let result = timeout(limit, transaction).await;
+        let error = match result {
+            Ok(Ok((_, processed))) => return Ok((lease, processed)),
             Ok(Err(error)) if error.is_connection_lost && handlers.has_claimed => {
+                // The diagnosis may need this connection's place in the pool.
+                drop(lease);
                 let duration = handlers.started_at.elapsed();
                 lost_connection::diagnose(&self.settings.pool, error, duration).await
             }
@@ -341,7 +348,7 @@ impl Worker<'_> {
         let wait = error.retry_after().unwrap_or_else(backoff);
         for held in batch {
             self.record_failure(held, error, now);
-            self.settings.inbox.metrics.record_retry(error.kind);
+            self.settings.inbox.metrics().record_retry(error.kind);
             held.delay(now, wait);
             if error.kind == ErrorKind::Postponed {
                 held.delivery.attempt += 1;
@@ -350,7 +357,7 @@ impl Worker<'_> {
     }
 
     fn record_failure<R>(&self, held: &mut Held<R>, error: &Error, now: Instant) {
-        self.settings.inbox.metrics.record_failure(error.kind);
+        self.settings.inbox.metrics().record_failure(error.kind);
         let processed = self.progress.processed();
         held.history
             .record_failure(error, processed, &lock(&self.pause), now);
@@ -388,7 +395,7 @@ impl Worker<'_> {
             held.delivery.attempt += 1;
         }
 
-        self.settings.inbox.metrics.record_retry(error.kind);
+        self.settings.inbox.metrics().record_retry(error.kind);
         if uses_attempt {
             tracing::warn!(%error, "processing a message failed; the message will be retried");
         } else {
@@ -473,13 +480,16 @@ impl Worker<'_> {
                 tracing::warn!(topic, position, "{problem}");
             }
             held.history.retries += 1;
-            let wait = Backoff::DEFAULT.pause_after(held.history.retries);
+            let wait = DEFAULT_BACKOFF.pause_after(held.history.retries);
             held.delay(Instant::now(), wait);
             return Ending::Again;
         }
 
         tracing::error!(id, topic, position, %reason, "moved a message to the dead-letter queue");
-        self.settings.inbox.metrics.record_dead_letter(reason.kind);
+        self.settings
+            .inbox
+            .metrics()
+            .record_dead_letter(reason.kind);
         Ending::Settled(None)
     }
 }

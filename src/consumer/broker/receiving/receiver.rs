@@ -5,12 +5,11 @@ use tokio::time::{sleep, timeout};
 
 use crate::consumer::{
     Error, ErrorKind,
-    backoff::Backoff,
     broker::{
         dispatching::progress::Progress,
         health::{Health, Problem, Status},
         source::{Demand, Received, Source, SourceError},
-        timeouts::CONNECT_TIMEOUT,
+        timeouts::{CONNECT_TIMEOUT, DEFAULT_BACKOFF},
     },
 };
 
@@ -94,6 +93,6 @@ impl<'a, S: Source> Receiver<'a, S> {
             self.failures = 0;
         }
         self.failures += 1;
-        sleep(Backoff::DEFAULT.pause_after(self.failures)).await;
+        sleep(DEFAULT_BACKOFF.pause_after(self.failures)).await;
     }
 }

@@ -9,10 +9,7 @@ use std::{
 
 use tokio::time::Instant;
 
-use crate::consumer::{
-    Message,
-    backoff::{Backoff, LONGEST_WAIT},
-};
+use crate::consumer::{Message, backoff::Backoff, broker::timeouts::LONGEST_WAIT};
 
 /// The state of the pause. Its rules, with the default threshold of ten:
 ///
@@ -252,6 +249,7 @@ mod tests {
     use std::{ops::Range, time::Duration};
 
     use super::*;
+    use crate::consumer::broker::timeouts::DEFAULT_BACKOFF;
 
     /// A pause and a clock. Each attempt takes a millisecond.
     struct Timeline {
@@ -265,7 +263,7 @@ mod tests {
     impl Timeline {
         fn new() -> Self {
             Self {
-                pause: Pause::new(Some(10), Backoff::DEFAULT),
+                pause: Pause::new(Some(10), DEFAULT_BACKOFF),
                 now: Instant::now(),
                 tried: HashSet::new(),
                 is_prefetch_full: false,

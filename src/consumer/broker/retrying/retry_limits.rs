@@ -6,7 +6,9 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use super::pause::{Effect, FailedMessage, Pause};
-use crate::consumer::{Error, ErrorKind, backoff::Backoff, retry_rules::Blame};
+use crate::consumer::{
+    Error, ErrorKind, backoff::Backoff, broker::timeouts::DEFAULT_BACKOFF, retry_rules::Blame,
+};
 
 /// A message may lose its database connection this many times in a row without using up attempts.
 /// More losses suggest that its handler crashes the session, which must not repeat for ever.
@@ -30,7 +32,7 @@ impl Default for RetryPolicy {
     fn default() -> Self {
         Self {
             attempts: 8,
-            backoff: Backoff::DEFAULT,
+            backoff: DEFAULT_BACKOFF,
             patience: Duration::from_secs(600),
         }
     }

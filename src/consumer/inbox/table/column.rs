@@ -2,13 +2,13 @@
 
 use std::str::FromStr;
 
-use sqlx::{AssertSqlSafe, PgConnection, Row, postgres::PgRow};
+use sqlx::{Row, postgres::PgRow};
 use uuid::Uuid;
 
 use crate::consumer::{error::Error, kind::ErrorKind, message_id::MessageId};
 
 #[derive(Debug)]
-pub(in crate::consumer) struct Column {
+pub(super) struct Column {
     pub(super) name: String,
     /// The SQL type without a length, because a cast to `varchar(n)` silently truncates a value.
     pub(super) type_name: String,
@@ -19,7 +19,7 @@ pub(in crate::consumer) struct Column {
     pub(super) may_insert: bool,
     pub(super) may_select: bool,
     /// The most characters that a `varchar(n)` or `char(n)` takes.
-    max_length: Option<usize>,
+    pub(super) max_length: Option<usize>,
     is_enum: bool,
 }
 
@@ -52,35 +52,6 @@ impl Column {
             "uuid" | "text" | "character varying" | "smallint" | "integer" | "bigint"
         );
         self.may_select && (has_one_text_form || self.is_enum)
-    }
-
-    /// Fails if the column cannot store a value from the settings, such as the consumer's name. A
-    /// value that is too long is `Misconfigured`. One of the wrong type gets the server's error.
-    pub(in crate::consumer) async fn check_fits(
-        &self,
-        connection: &mut PgConnection,
-        value: &str,
-    ) -> Result<(), Error> {
-        // The cast below cannot check the length, because `type_name` has none.
-        if let Some(max_length) = self.max_length
-            && value.chars().count() > max_length
-        {
-            let reason = format!(
-                "the value {value:?} is too long for the inbox column {:?}, whose maximum length \
-                 in characters is {max_length}",
-                self.name
-            );
-            return Err(Error::misconfigured(reason));
-        }
-
-        let cast = format!("select $1::{}", self.type_name);
-        sqlx::query(AssertSqlSafe(cast))
-            .bind(value)
-            .persistent(false)
-            .execute(connection)
-            .await
-            .map_err(Error::from_own_statement)?;
-        Ok(())
     }
 
     /// Encodes a value as text. UUIDs and integers are normalised to match PostgreSQL's output.

@@ -1,6 +1,8 @@
 //! Reads the columns and keys of an inbox table, and plans its inserts. An insert must set every
 //! column of a unique key, or duplicates would go undetected.
 
+#[cfg(feature = "broker")]
+mod check;
 mod column;
 mod insert;
 
@@ -10,9 +12,9 @@ use sqlx::PgConnection;
 
 pub(super) use self::insert::Target;
 use self::{column::Column, insert::Insert};
-use super::{error::Error, kind::ErrorKind, message::Message, outcome::Claim};
+use crate::consumer::{error::Error, kind::ErrorKind, message::Message, outcome::Claim};
 
-const COLUMNS: &str = include_str!("../../../sql/consumer/columns.sql");
+const COLUMNS: &str = include_str!("../../../../sql/consumer/columns.sql");
 const TOPIC: &str = "topic";
 
 /// The columns and unique keys of an inbox table.
@@ -52,11 +54,6 @@ impl Table {
         })
     }
 
-    /// Whether the table has a column of this name that is part of a unique key.
-    pub(super) fn has_key_column(&self, name: &str) -> bool {
-        self.columns.get(name).is_some_and(Column::is_in_key)
-    }
-
     /// Inserts messages into the inbox, and returns for each whether it is new or a duplicate.
     pub(super) async fn insert(
         &self,
@@ -75,7 +72,7 @@ impl Table {
     }
 
     /// Plans an insert of the id, the topic and the columns in `names`. They must cover a key.
-    pub(super) fn plan<'a>(
+    fn plan<'a>(
         &'a self,
         target: &'a Target,
         mut names: BTreeSet<&'a str>,

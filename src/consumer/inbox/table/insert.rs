@@ -15,14 +15,14 @@ type Values = Vec<Option<String>>;
 
 /// The user's settings for an inbox table. Everything else is read from the database.
 #[derive(Debug, Clone)]
-pub(in crate::consumer) struct Target {
-    pub(in crate::consumer) name: QualifiedName,
-    pub(in crate::consumer) id_column: String,
-    pub(in crate::consumer) uses_prepared_statements: bool,
+pub(in crate::consumer::inbox) struct Target {
+    pub(in crate::consumer::inbox) name: QualifiedName,
+    pub(in crate::consumer::inbox) id_column: String,
+    pub(in crate::consumer::inbox) uses_prepared_statements: bool,
 }
 
 /// An insert statement for messages that all set the same columns.
-pub(in crate::consumer) struct Insert<'a> {
+pub(super) struct Insert<'a> {
     pub(super) target: &'a Target,
     /// The columns to insert. The first `key_length` of them form the unique key.
     pub(super) columns: Vec<&'a Column>,
@@ -222,7 +222,7 @@ impl Insert<'_> {
     }
 
     /// Returns the column of this name, if it is part of the unique key.
-    pub(in crate::consumer) fn key_column(&self, name: &str) -> Option<&Column> {
+    pub(super) fn key_column(&self, name: &str) -> Option<&Column> {
         self.key_columns()
             .iter()
             .copied()
