@@ -1,9 +1,16 @@
 //! Decides whether and how a failed batch is split, so that only the message at fault fails in the
 //! end. Both `Inbox::process_batch` and the consumers for brokers follow it.
 
-use std::ops::Range;
+use std::{
+    mem,
+    ops::Range,
+    time::{Duration, Instant},
+};
 
 use super::{error::Error, kind::ErrorKind, retry_rules::Blame};
+
+/// The shortest time between two warnings about splits.
+const WARNING_INTERVAL: Duration = Duration::from_secs(60);
 
 /// Returns the parts in which a failed batch is tried again. The message whose handler has failed
 /// gets a part of its own. If that message is not known, the batch is halved.
@@ -47,6 +54,25 @@ pub(super) fn is_worth_splitting(error: &Error, evidence: Evidence) -> bool {
     }
 }
 
+/// Limits the warnings about splits, because a faulty handler causes thousands a minute.
+#[derive(Debug, Default)]
+pub(super) struct SplitWarnings {
+    warned_at: Option<Instant>,
+    splits: u64,
+}
+
+impl SplitWarnings {
+    /// Counts a split. If a warning is due, returns the number of splits since the last one.
+    pub(super) fn record(&mut self, now: Instant) -> Option<u64> {
+        self.splits += 1;
+        if self.warned_at.is_some_and(|at| now - at < WARNING_INTERVAL) {
+            return None;
+        }
+        self.warned_at = Some(now);
+        Some(mem::take(&mut self.splits))
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -57,5 +83,15 @@ mod tests {
         assert_eq!(split(5, Some(0)), [0..1, 1..5]);
         assert_eq!(split(5, Some(2)), [0..2, 2..3, 3..5]);
         assert_eq!(split(5, Some(4)), [0..4, 4..5]);
+    }
+
+    #[test]
+    fn an_hour_of_splits_gives_one_warning_a_minute() {
+        let (mut warnings, start) = (SplitWarnings::default(), Instant::now());
+        let counts: Vec<u64> = (0..3_600)
+            .filter_map(|second| warnings.record(start + Duration::from_secs(second)))
+            .collect();
+        assert_eq!(counts[0], 1);
+        assert_eq!(counts[1..], [60; 59]);
     }
 }

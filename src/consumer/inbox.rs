@@ -22,7 +22,7 @@ pub(super) use self::for_broker::{NameColumn, ServerLimits};
 use self::table::{Table, Target};
 use super::{
     backoff::Backoff,
-    batch,
+    batch::{self, SplitWarnings},
     error::{BoxError, Error},
     failure::Failure,
     kind::ErrorKind,
@@ -93,6 +93,7 @@ pub struct Inbox {
     retention: Option<TimeDelta>,
     /// The columns and keys of the table, once they have been read. Clones share them.
     cached_table: Arc<Mutex<Option<Arc<Table>>>>,
+    split_warnings: Arc<Mutex<SplitWarnings>>,
 }
 
 impl Inbox {
@@ -129,6 +130,7 @@ impl Inbox {
             isolation: None,
             retention: None,
             cached_table: Arc::default(),
+            split_warnings: Arc::default(),
         })
     }
 
@@ -261,7 +263,10 @@ impl Inbox {
     ///
     /// If one of the messages may have caused a failure, the batch is split in half, and each half
     /// is retried separately. This is repeated until only the message at fault fails, and the
-    /// others are committed. A batch is not split after a lost connection, a lock timeout or
+    /// others are committed. Each split is [counted](super::describe_metrics), and a warning with
+    /// its error is logged at most once a minute.
+    ///
+    /// A batch is not split after a lost connection, a lock timeout or
     /// [`Failure::retry_after`](super::Failure::retry_after). In those cases, all messages of that
     /// transaction fail.
     ///
@@ -311,6 +316,7 @@ impl Inbox {
                     }
                 }
                 Err(error) if part.len() > 1 && batch::is_worth_splitting(&error, evidence) => {
+                    self.report_split(part.len(), &error);
                     // Push in reverse, so that the results stay in the order of the messages.
                     for range in batch::split(part.len(), evidence.culprit).into_iter().rev() {
                         parts.push(&part[range]);
@@ -461,6 +467,22 @@ impl Inbox {
                 Ok((claims, value))
             }
             Err(error) => Err(lease.abort(error).await),
+        }
+    }
+
+    /// Counts a failed batch that is retried in parts, and logs it at most once a minute. If the
+    /// parts succeed, nothing else shows its error.
+    pub(super) fn report_split(&self, messages: usize, error: &Error) {
+        self.metrics.record_split(error.kind);
+        let due = lock(&self.split_warnings).record(Instant::now());
+        if let Some(splits_since_last_warning) = due {
+            tracing::warn!(
+                inbox = %self.target.name,
+                messages,
+                splits_since_last_warning,
+                %error,
+                "a batch failed and will be retried in smaller parts, which lowers throughput"
+            );
         }
     }
 

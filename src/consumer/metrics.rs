@@ -8,6 +8,7 @@ use super::{kind::ErrorKind, outcome::Claim};
 
 const MESSAGES: &str = "inboxd_consumer_messages_total";
 const DURATION: &str = "inboxd_consumer_duration_seconds";
+const SPLITS: &str = "inboxd_consumer_batch_splits_total";
 const RETRIES: &str = "inboxd_consumer_retries_total";
 pub(super) const DEAD_LETTERS: &str = "inboxd_consumer_dead_letters_total";
 pub(super) const WAITING: &str = "inboxd_consumer_waiting_messages";
@@ -22,6 +23,8 @@ pub(super) const OLDEST: &str = "inboxd_consumer_oldest_waiting_seconds";
 /// - `inboxd_consumer_messages_total` counts the attempts to process a message. Its label `result`
 ///   is `processed`, `duplicate`, or the reason for the failure.
 /// - `inboxd_consumer_retries_total` counts retries. It has the label `reason`.
+/// - `inboxd_consumer_batch_splits_total` counts the batches that failed and were retried in parts.
+///   It has the label `reason`.
 /// - `inboxd_consumer_dead_letters_total` counts the messages that were moved to the dead-letter
 ///   queue. It has the label `reason`.
 /// - `inboxd_consumer_duration_seconds` is a histogram of the duration of committed transactions,
@@ -50,6 +53,11 @@ pub fn describe_metrics() {
         RETRIES,
         Unit::Count,
         "Retries after a failure, by the kind of error."
+    );
+    describe_counter!(
+        SPLITS,
+        Unit::Count,
+        "Batches that failed and were retried in parts, by the kind of error."
     );
     describe_counter!(
         DEAD_LETTERS,
@@ -90,6 +98,10 @@ impl Metrics {
 
     pub(super) fn record_retry(&self, kind: ErrorKind) {
         counter!(RETRIES, "inbox" => self.inbox.clone(), "reason" => kind.label()).increment(1);
+    }
+
+    pub(super) fn record_split(&self, kind: ErrorKind) {
+        counter!(SPLITS, "inbox" => self.inbox.clone(), "reason" => kind.label()).increment(1);
     }
 
     fn record_messages(&self, result: &'static str, count: usize) {

@@ -341,9 +341,11 @@ impl Consumer {
     /// The list is never empty, and contains no duplicates. **If the handler returns `Ok`, all of
     /// these messages count as processed,** including any that it has skipped.
     ///
-    /// **A batch can contain several messages with the same ordering key.** If several of them
-    /// match the same row, `update … from unnest(…)` applies only one, and silently loses the
-    /// others. Combine such messages first, as the example does with `group by`.
+    /// **A batch keeps the messages of one ordering key together.** If several of them match the
+    /// same row, `update … from unnest(…)` applies only one, and silently loses the others. An
+    /// upsert fails instead, so the batch is split. Combine such messages first, as the example
+    /// does with `group by`. To test this, pass the handler a batch with a repeated key through
+    /// [`HandlerTransaction::run`]. A test with a `Consumer` would pass, because the parts succeed.
     ///
     /// # If the handler fails
     /// The whole batch is rolled back, and is retried as follows:
@@ -356,6 +358,9 @@ impl Consumer {
     ///   [`Delivery::attempt`] for all messages of the batch.
     /// - While the database is unavailable, the batch keeps its size. It is halved if the handler
     ///   itself keeps getting such an error, because one message may be crashing the session.
+    ///
+    /// Each split is [counted](crate::consumer::describe_metrics), and a warning with its error is
+    /// logged at most once a minute.
     ///
     /// # Tracing
     /// A call with several messages runs in a span of its own, which is named `process` and is

@@ -322,7 +322,7 @@ impl Worker<'_> {
     /// Also plans the retry of the messages that the handler has postponed.
     fn split_batch<R>(&self, batch: &mut [Held<R>], failed: Failed, attempt: Attempt) {
         let error = &failed.error;
-        tracing::debug!(messages = batch.len(), %error, "a failed batch will be retried in parts");
+        self.settings.inbox.report_split(batch.len(), error);
         for part in batch::split(batch.len(), failed.culprit()) {
             let size = part.len();
             for held in &mut batch[part] {
