@@ -81,7 +81,8 @@ impl Failure {
     ///
     /// This failure does not use up any of the message's attempts, so the number of retries is
     /// unlimited. To give up eventually, check `Delivery::attempt` in the handler, and return
-    /// [`Failure::reject`].
+    /// [`Failure::reject`]. A long outage reaches such a limit too, and then dead-letters good
+    /// messages.
     pub fn retry_after(pause: Duration, reason: impl Into<BoxError>) -> Self {
         Self(Request::RetryAfter(pause, reason.into()))
     }

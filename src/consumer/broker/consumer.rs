@@ -354,8 +354,9 @@ impl Consumer {
     ///   message at fault is alone. Only then can that message use up an attempt or be
     ///   dead-lettered. The other messages are committed, and each ordering key keeps its order.
     /// - After [`Failure::retry_after`], the whole batch waits for the requested time. If it is
-    ///   postponed again, it is halved, and both halves wait. Each postponement increases
-    ///   [`Delivery::attempt`] for all messages of the batch.
+    ///   postponed again, it is halved, and both halves wait. [`Delivery::attempt`] rises only
+    ///   once a message is postponed alone. Isolating it takes several waits, so use
+    ///   [`Consumer::run`] for a handler that postpones single messages.
     /// - While the database is unavailable, the batch keeps its size. It is halved if the handler
     ///   itself keeps getting such an error, because one message may be crashing the session.
     ///

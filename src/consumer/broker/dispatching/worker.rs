@@ -339,7 +339,8 @@ impl Worker<'_> {
         }
     }
 
-    /// Lets the messages of a failed batch wait for the same time, so that they stay together.
+    /// Lets the messages of a failed batch wait for the same time, so that they stay together. The
+    /// failure may not be their own, so it does not count in `Delivery::attempt`.
     fn delay_batch<R>(&self, batch: &mut [Held<R>], error: &Error) {
         tracing::debug!(messages = batch.len(), %error, "a failed batch waits for its retry");
         let now = Instant::now();
@@ -350,9 +351,6 @@ impl Worker<'_> {
             self.record_failure(held, error, now);
             self.settings.inbox.metrics().record_retry(error.kind);
             held.delay(now, wait);
-            if error.kind == ErrorKind::Postponed {
-                held.delivery.attempt += 1;
-            }
         }
     }
 
