@@ -18,7 +18,7 @@ use tokio::{
 };
 
 use super::{
-    classify::Stage,
+    classify::{self, Stage},
     error::{BoxError, Error},
     kind::ErrorKind,
     pool::PooledConnection,
@@ -246,7 +246,11 @@ async fn roll_back_or_close(connection: &mut PooledConnection) -> sqlx::Result<(
 async fn roll_back(connection: &mut PgConnection) -> sqlx::Result<()> {
     queue_rollback(connection);
     // The ping sends the queued rollback, and waits for its answer.
-    connection.ping().await
+    match connection.ping().await {
+        // This is the answer to a statement that was abandoned. That of the rollback follows.
+        Err(error) if classify::is_statement_timeout(&error) => connection.ping().await,
+        result => result,
+    }
 }
 
 /// Commits a transaction that was begun with `pool.begin()`, and returns an error if the server

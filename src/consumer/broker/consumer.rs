@@ -234,14 +234,18 @@ impl Consumer {
     /// is one minute, so **raise it if a message can take longer**, or that message is
     /// dead-lettered.
     ///
-    /// If an SQL statement is still running 5 seconds after the limit, the consumer closes the
-    /// connection. That counts as a [lost connection](Consumer::with_attempts), and not as a
-    /// failure of the handler.
+    /// Each transaction sets `statement_timeout` to the limit plus 1 second, so that the server
+    /// ends a running statement too. That setting counts for each statement, so locks can last for
+    /// twice the limit. If a statement is still running 5 seconds after the limit, the consumer
+    /// closes the connection. That counts as a [lost connection](Consumer::with_attempts), and not
+    /// as a failure of the handler.
     ///
     /// The limit also ends the wait for a connection that has gone silent, so a higher limit delays
     /// the recovery from a failover. To release the locks of such a connection, each transaction
-    /// sets `idle_in_transaction_session_timeout` to the limit plus 15 seconds. If that setting has
-    /// a lower value other than 0 when the consumer starts, it is left unchanged.
+    /// sets `idle_in_transaction_session_timeout` to the limit plus 15 seconds.
+    ///
+    /// If either setting has a lower value other than 0 when the consumer starts, it is left
+    /// unchanged.
     pub fn with_timeout(mut self, timeout: Duration) -> Self {
         self.settings.timeout = timeout;
         self

@@ -25,8 +25,11 @@ pub(super) const DEFAULT_BACKOFF: Backoff = Backoff {
 /// Even an overdue shutdown waits this long for the broker to take back the messages.
 const SHORTEST_DISCONNECT: Duration = Duration::from_secs(2);
 
+/// The server runs a statement this much longer than the consumer waits for it.
+const STATEMENT_MARGIN: Duration = Duration::from_secs(1);
+
 /// The server keeps an idle transaction this much longer than the consumer waits for it.
-const SERVER_MARGIN: Duration = Duration::from_secs(5);
+const IDLE_MARGIN: Duration = Duration::from_secs(5);
 
 /// A handler was still running at the time limit of its transaction.
 #[derive(Debug, thiserror::Error)]
@@ -36,10 +39,16 @@ const SERVER_MARGIN: Duration = Duration::from_secs(5);
 )]
 pub(crate) struct TimeLimitExceeded(pub(crate) Duration);
 
+/// The time after which the server ends a statement of a transaction that has this time limit. The
+/// consumer has given up by then, so the error is always [`TimeLimitExceeded`].
+pub(crate) fn for_abandoned_statement(limit: Duration) -> Duration {
+    limit.saturating_add(STATEMENT_MARGIN)
+}
+
 /// The idle time after which the server ends a transaction that has this time limit. The consumer
 /// has given up by then, so the server's error never uses up an attempt.
 pub(crate) fn for_abandoned_transaction(limit: Duration) -> Duration {
-    limit.saturating_add(ANSWER_TIMEOUT + SERVER_MARGIN)
+    limit.saturating_add(ANSWER_TIMEOUT + IDLE_MARGIN)
 }
 
 /// The timeout for disconnecting from the broker, given what is left of the shutdown timeout.

@@ -16,6 +16,7 @@ use crate::{
 pub(in crate::consumer) struct ServerLimits {
     /// The longest wait for a lock. A lower lock timeout of the inbox stays in effect.
     pub(in crate::consumer) lock: Option<Duration>,
+    pub(in crate::consumer) statement: Option<Duration>,
     pub(in crate::consumer) idle_in_transaction: Option<Duration>,
 }
 
@@ -38,6 +39,9 @@ impl Inbox {
     pub(in crate::consumer) fn settings_sql(&self, limits: &ServerLimits) -> String {
         let lock_timeout = self.lock_timeout.min(limits.lock.unwrap_or(Duration::MAX));
         let mut sql = self.transaction_settings_sql(lock_timeout);
+        if let Some(limit) = limits.statement {
+            sql += &set_timeout_sql("statement_timeout", limit);
+        }
         if let Some(limit) = limits.idle_in_transaction {
             sql += &set_timeout_sql("idle_in_transaction_session_timeout", limit);
         }

@@ -14,8 +14,8 @@ const LIMIT_QUERY: &str =
 ///
 /// 1. The lock timeout is at most half of the other time limits. Otherwise one of those could end a
 ///    lock wait first, which would look like the fault of a slow message.
-/// 2. The server ends a transaction that the consumer has abandoned, which releases its messages.
-///    If the server has a lower limit for that, it stays in effect.
+/// 2. The server ends a statement that the consumer has abandoned, and a transaction likewise. That
+///    releases their locks. If the server has a lower limit for either, it stays in effect.
 pub(super) async fn choose(
     timeout: Duration,
     connection: &mut PgConnection,
@@ -23,10 +23,12 @@ pub(super) async fn choose(
     let statement_timeout = read_limit(connection, "statement_timeout").await?;
     let idle_timeout = read_limit(connection, "idle_in_transaction_session_timeout").await?;
 
-    let abandoned_after = timeouts::for_abandoned_transaction(timeout);
+    let statement = timeouts::for_abandoned_statement(timeout);
+    let idle = timeouts::for_abandoned_transaction(timeout);
     Ok(ServerLimits {
         lock: Some(timeout.min(statement_timeout) / 2),
-        idle_in_transaction: (abandoned_after <= idle_timeout).then_some(abandoned_after),
+        statement: (statement <= statement_timeout).then_some(statement),
+        idle_in_transaction: (idle <= idle_timeout).then_some(idle),
     })
 }
 
