@@ -6,6 +6,7 @@
 
 #[cfg(feature = "broker")]
 mod for_broker;
+mod id_time;
 mod table;
 
 use std::{
@@ -24,7 +25,6 @@ use super::{
     backoff::Backoff,
     batch::{self, SplitWarnings},
     error::{BoxError, Error},
-    failure::Failure,
     kind::ErrorKind,
     lock,
     message::Message,
@@ -176,12 +176,13 @@ impl Inbox {
     /// Declares that the inbox is partitioned by the UUIDv7 ids in `message_id`, and that its
     /// retention period is `retention_days` days.
     ///
-    /// This setting changes only the error for a message for which the inbox has no partition. That
-    /// error is [`ErrorKind::Rejected`] instead of [`ErrorKind::NoPartition`] in these cases:
+    /// This setting changes only the error for a message for which the inbox has no partition. If
+    /// the time in its id is older than the retention period, that error is [`ErrorKind::Rejected`]
+    /// instead of [`ErrorKind::NoPartition`].
     ///
-    /// - The time in the message's id is older than the retention period.
-    /// - The time in the id is more than one day in the future.
-    /// - The id is not a UUIDv7.
+    /// An id that no partition could ever take, such as a UUIDv4, is rejected even without this
+    /// setting. Its first 48 bits are read as a time. The id is rejected if that is over a day
+    /// ahead, or if it is over a year old and the id is not a UUIDv7.
     #[must_use]
     pub fn partitioned_by_message_id(mut self, retention_days: u32) -> Self {
         self.retention = Some(TimeDelta::days(retention_days.into()));
@@ -419,10 +420,14 @@ impl Inbox {
             Err(error) => error.explain_missing_inbox(),
         };
         // Discard the cached columns and keys, because a migration may have changed the table.
-        if let ErrorKind::Blocked | ErrorKind::Misconfigured | ErrorKind::Rejected = error.kind {
+        if let ErrorKind::Blocked
+        | ErrorKind::Misconfigured
+        | ErrorKind::NoPartition
+        | ErrorKind::Rejected = error.kind
+        {
             *lock(&self.cached_table) = None;
         }
-        Err(self.refine_claim_error(error, messages))
+        Err(self.refine_claim_error(error, &table, messages))
     }
 
     /// The statements that start each transaction that the library begins.
@@ -533,45 +538,21 @@ impl Inbox {
         }
     }
 
-    /// Corrects the kind of a failed insert, using the retention and the size of the batch.
-    fn refine_claim_error(&self, mut error: Error, messages: &[Message]) -> Error {
-        if error.kind == ErrorKind::NoPartition
-            && let Err(reason) = self.check_ids_in_retention(messages)
-        {
-            error = Error::new(ErrorKind::Rejected, reason);
+    /// Corrects the kind of a failed insert, using the messages' ids and the size of the batch.
+    fn refine_claim_error(&self, mut error: Error, table: &Table, messages: &[Message]) -> Error {
+        let has_time_in_ids = self.retention.is_some() || table.is_partitioned_by_id(&self.target);
+        if error.kind == ErrorKind::NoPartition && has_time_in_ids {
+            let now = clock::now();
+            let check = |message: &Message| id_time::check(&message.id, self.retention, now);
+            if let Err(reason) = messages.iter().try_for_each(check) {
+                error = Error::new(ErrorKind::Rejected, reason);
+            }
         }
         // Do not reject a whole batch for one bad message, because the others may be valid.
         if error.kind == ErrorKind::Rejected && messages.len() > 1 {
             error.kind = ErrorKind::Database;
         }
         error
-    }
-
-    /// Fails if an id is older than the retention, over a day in the future, or not a UUIDv7.
-    ///
-    /// Only the first is a final rejection, so that an expired backlog does not pause a consumer.
-    /// The other two may come from a wrong clock or a wrong source of ids.
-    fn check_ids_in_retention(&self, messages: &[Message]) -> Result<(), BoxError> {
-        let Some(retention) = self.retention else {
-            return Ok(());
-        };
-        let now = clock::now();
-        for message in messages {
-            match message.id.created_at() {
-                Some(time) if time < now - retention => {
-                    let reason = "the time in the message id is older than the inbox's retention \
-                        period, so the inbox may no longer have a record of whether the message \
-                        was already processed";
-                    return Err(Failure::reject(reason).into());
-                }
-                Some(time) if time < now + TimeDelta::days(1) => {}
-                Some(_) => {
-                    return Err("the time in the message id is over one day in the future".into());
-                }
-                None => return Err("the message id is not a UUIDv7".into()),
-            }
-        }
-        Ok(())
     }
 }
 

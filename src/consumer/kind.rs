@@ -10,7 +10,7 @@ pub enum ErrorKind {
     /// - The handler returned [`Failure::reject`](super::Failure::reject).
     /// - The message has no valid id.
     /// - One of the message's values does not fit its column in the inbox.
-    /// - The time in the message's UUIDv7 id is outside the inbox's retention period. See
+    /// - The inbox is partitioned by UUIDv7 ids, and no partition could take the message's id. See
     ///   [`Inbox::partitioned_by_message_id`](super::Inbox::partitioned_by_message_id).
     Rejected,
     /// The handler returned an error.
@@ -104,7 +104,7 @@ impl ErrorKind {
             Self::Blocked => "the database could not run a statement",
             Self::NoPartition => {
                 "the inbox has no partition for this message; run `inboxd status`, and if the \
-                 inbox is partitioned by UUIDv7 ids, see Inbox::partitioned_by_message_id"
+                 message has an expired UUIDv7 id, see Inbox::partitioned_by_message_id"
             }
             Self::Locked => {
                 "another transaction is processing this message, or holds a lock that is needed to \

@@ -16,6 +16,8 @@ pub(super) struct Column {
     pub(super) keys: Vec<String>,
     /// Whether an insert that does not set the column must fail.
     pub(super) is_required: bool,
+    /// Whether the table is partitioned by ranges of this column.
+    pub(super) is_range_key: bool,
     pub(super) may_insert: bool,
     pub(super) may_select: bool,
     /// The most characters that a `varchar(n)` or `char(n)` takes.
@@ -33,6 +35,7 @@ impl Column {
             type_name: row.try_get("type")?,
             keys: row.try_get("keys")?,
             is_required: row.try_get("is_required")?,
+            is_range_key: row.try_get("is_range_key")?,
             may_insert: row.try_get("may_insert")?,
             may_select: row.try_get("may_select")?,
             max_length: usize::try_from(length).ok(),

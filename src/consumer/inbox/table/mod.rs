@@ -54,6 +54,12 @@ impl Table {
         })
     }
 
+    /// Whether the table is partitioned by ranges of a UUID that is the message id.
+    pub(super) fn is_partitioned_by_id(&self, target: &Target) -> bool {
+        let id = self.columns.get(&target.id_column);
+        id.is_some_and(|id| id.is_range_key && id.type_name == "uuid")
+    }
+
     /// Inserts messages into the inbox, and returns for each whether it is new or a duplicate.
     pub(super) async fn insert(
         &self,
