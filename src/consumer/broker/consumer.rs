@@ -368,8 +368,9 @@ impl Consumer {
     /// logged at most once a minute.
     ///
     /// # Tracing
-    /// A call with several messages runs in a span of its own, which is named `process` and is
-    /// linked to [the span of each message](Consumer::with_span_hook).
+    /// A call with several messages runs in a span of its own, which is named `process`. Its
+    /// messages get their own spans only if there is [a span hook](Consumer::with_span_hook), and
+    /// the call's span is then linked to them.
     ///
     /// # Errors
     /// Returns an error in the same cases as [`Consumer::run`].

@@ -4,9 +4,9 @@
 use std::time::Duration;
 
 use tokio::time::{Instant, timeout};
-use tracing::{Instrument, Span};
+use tracing::Instrument;
 
-use super::{queue::Held, span};
+use super::{queue::Held, span::Spans};
 use crate::consumer::{
     BoxError, Error, HandlerTransaction,
     broker::{
@@ -23,8 +23,7 @@ pub(super) struct Handlers<'a> {
     kind: HandlerKind,
     /// The place of each message in the order of arrival.
     numbers: Vec<u64>,
-    system: &'static str,
-    spans: &'a [Span],
+    spans: &'a mut Spans,
     pub(super) started_at: Instant,
     /// The time that all handlers have together.
     limit: Duration,
@@ -35,17 +34,11 @@ pub(super) struct Handlers<'a> {
 }
 
 impl<'a> Handlers<'a> {
-    /// Starts the time limit. `spans` has the span of each message of the batch.
-    pub(super) fn new<R>(
-        settings: &Settings,
-        system: &'static str,
-        batch: &[Held<R>],
-        spans: &'a [Span],
-    ) -> Self {
+    /// Starts the time limit.
+    pub(super) fn new<R>(settings: &Settings, batch: &[Held<R>], spans: &'a mut Spans) -> Self {
         Self {
             kind: settings.handler_kind,
             numbers: batch.iter().map(|held| held.number).collect(),
-            system,
             spans,
             started_at: Instant::now(),
             limit: settings.timeout,
@@ -71,7 +64,7 @@ impl<'a> Handlers<'a> {
             return Err(timeouts::database_timeout_error(self.limit));
         }
         self.has_claimed = true;
-        span::record_duplicates(self.spans, &new_indexes);
+        self.spans.record_duplicates(&new_indexes);
 
         let call_size = match self.kind {
             HandlerKind::PerMessage => 1,
@@ -84,10 +77,11 @@ impl<'a> Handlers<'a> {
         let mut unhandled: Vec<_> = deliveries.into_iter().map(Some).collect();
         for indexes in new_indexes.chunks(call_size) {
             indexes.clone_into(&mut self.running);
-            let deliveries = indexes
+            let deliveries: Vec<_> = indexes
                 .iter()
                 .filter_map(|index| unhandled[*index].take())
                 .collect();
+            let span = self.spans.begin_call(indexes, &deliveries);
             let handler = handler.clone();
             let limit = self.limit;
             let time_left = limit.saturating_sub(self.started_at.elapsed());
@@ -98,7 +92,7 @@ impl<'a> Handlers<'a> {
                     let handling = async move { handler(transaction, deliveries).await };
                     catch_panic_or_timeout(time_left, limit, handling)
                 })
-                .instrument(span::for_call(self.system, self.spans, indexes))
+                .instrument(span)
                 .await?;
         }
 

@@ -4,11 +4,93 @@ use tracing::{Span, field::Empty};
 
 use crate::consumer::{
     ErrorKind,
-    broker::{delivery::Delivery, panics, settings::SpanHook},
+    broker::{
+        delivery::Delivery,
+        panics,
+        settings::{HandlerKind, Settings, SpanHook},
+    },
 };
 
-/// Creates the span, and passes it to the user's hook. `system` is the name of the broker.
-pub(crate) fn for_attempt(system: &str, delivery: &Delivery, hook: Option<&SpanHook>) -> Span {
+/// The spans of one attempt. They take a fifth of the consumer's CPU time, so the messages of a
+/// batch handler get their own only if a hook wants them, or if one is alone.
+pub(super) struct Spans {
+    /// The name of the broker.
+    system: &'static str,
+    /// The span of each message. It is empty if the messages need none.
+    of_messages: Vec<Span>,
+    /// The span of the handler's call, unless that is among those of the messages.
+    of_call: Span,
+}
+
+impl Spans {
+    pub(super) fn new(settings: &Settings, system: &'static str, batch: &[Delivery]) -> Self {
+        let hook = settings.span_hook.as_deref();
+        let has_batch_handler = matches!(settings.handler_kind, HandlerKind::PerBatch);
+        let of_messages = if has_batch_handler && hook.is_none() && batch.len() > 1 {
+            Vec::new()
+        } else {
+            batch
+                .iter()
+                .map(|delivery| for_message(system, delivery, hook))
+                .collect()
+        };
+        Self {
+            system,
+            of_messages,
+            of_call: Span::none(),
+        }
+    }
+
+    /// The span in which the handler runs for these messages, which have these indexes in the
+    /// batch. Several can belong to different traces, so they get a new span with a link to each.
+    pub(super) fn begin_call(&mut self, indexes: &[usize], deliveries: &[Delivery]) -> Span {
+        if let [index] = indexes
+            && let Some(span) = self.of_messages.get(*index)
+        {
+            return span.clone();
+        }
+
+        self.of_call = match deliveries {
+            [delivery] => for_message(self.system, delivery, None),
+            _ => for_batch(self.system, deliveries.len()),
+        };
+        for span in indexes
+            .iter()
+            .filter_map(|index| self.of_messages.get(*index))
+        {
+            self.of_call.follows_from(span);
+        }
+        self.of_call.clone()
+    }
+
+    /// Records in the span of each message whether it is a duplicate. `new_indexes` has the indexes
+    /// of the other messages, in ascending order.
+    pub(super) fn record_duplicates(&self, new_indexes: &[usize]) {
+        for (index, span) in self.of_messages.iter().enumerate() {
+            let is_duplicate = new_indexes.binary_search(&index).is_err();
+            span.record("inboxd.duplicate", is_duplicate);
+        }
+    }
+
+    pub(super) fn record_failure(&self, kind: ErrorKind) {
+        for span in self.of_messages.iter().chain([&self.of_call]) {
+            span.record("error.type", kind.label());
+            span.record("otel.status_code", "error");
+        }
+    }
+
+    /// The span in which a failure is logged. `culprit` is the index of the message at fault.
+    pub(super) fn of_failure(&self, culprit: Option<usize>) -> &Span {
+        match (&self.of_messages[..], culprit) {
+            ([only], _) => only,
+            (all, Some(index)) => all.get(index).unwrap_or(&self.of_call),
+            (_, None) => &self.of_call,
+        }
+    }
+}
+
+/// Creates the span of a message, and passes it to the user's hook.
+fn for_message(system: &str, delivery: &Delivery, hook: Option<&SpanHook>) -> Span {
     let span = tracing::info_span!(
         parent: None,
         "process",
@@ -32,40 +114,16 @@ pub(crate) fn for_attempt(system: &str, delivery: &Delivery, hook: Option<&SpanH
     span
 }
 
-/// The span in which the handler runs for the messages with these indexes. A single message uses
-/// its own. Several can belong to different traces, so they get a new span with a link to each.
-pub(crate) fn for_call(system: &str, spans: &[Span], indexes: &[usize]) -> Span {
-    if let [index] = indexes {
-        return spans[*index].clone();
-    }
-
-    let span = tracing::info_span!(
+fn for_batch(system: &str, messages: usize) -> Span {
+    tracing::info_span!(
         parent: None,
         "process",
         otel.kind = "consumer",
+        otel.status_code = Empty,
         messaging.system = system,
         messaging.operation.name = "process",
         "messaging.operation.type" = "process",
-        messaging.batch.message_count = indexes.len(),
-    );
-    for index in indexes {
-        span.follows_from(&spans[*index]);
-    }
-    span
-}
-
-/// Records in each span of a batch whether its message is a duplicate. `new_indexes` has the
-/// indexes of the other messages, in ascending order.
-pub(crate) fn record_duplicates(spans: &[Span], new_indexes: &[usize]) {
-    for (index, span) in spans.iter().enumerate() {
-        let is_duplicate = new_indexes.binary_search(&index).is_err();
-        span.record("inboxd.duplicate", is_duplicate);
-    }
-}
-
-pub(crate) fn record_failure(spans: &[Span], kind: ErrorKind) {
-    for span in spans {
-        span.record("error.type", kind.label());
-        span.record("otel.status_code", "error");
-    }
+        messaging.batch.message_count = messages,
+        "error.type" = Empty,
+    )
 }

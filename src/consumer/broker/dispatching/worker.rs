@@ -5,9 +5,8 @@ use std::{collections::BTreeMap, sync::Mutex, time::Duration};
 
 use tokio::time::{Instant, sleep, timeout};
 use tokio_util::sync::CancellationToken;
-use tracing::Span;
 
-use super::{handlers::Handlers, progress::Progress, queue::Held, span};
+use super::{handlers::Handlers, progress::Progress, queue::Held, span::Spans};
 use crate::consumer::{
     BoxError, Error, ErrorKind, HandlerTransaction, Message, MessageId,
     batch::{self, Evidence},
@@ -175,10 +174,10 @@ impl Worker<'_> {
         }
 
         let deliveries = deliveries_of(batch);
-        let spans = self.create_spans(&deliveries);
+        let mut spans = Spans::new(self.settings, self.system, &deliveries);
         let result = match lease {
             Ok(lease) => {
-                self.transact(lease, batch, deliveries, &spans, handler)
+                self.transact(lease, batch, deliveries, &mut spans, handler)
                     .await
             }
             Err(error) => Err(Failed::from(error)),
@@ -192,14 +191,6 @@ impl Worker<'_> {
         }
     }
 
-    fn create_spans(&self, deliveries: &[Delivery]) -> Vec<Span> {
-        let hook = self.settings.span_hook.as_deref();
-        deliveries
-            .iter()
-            .map(|delivery| span::for_attempt(self.system, delivery, hook))
-            .collect()
-    }
-
     /// Runs the inbox's transaction with a time limit, and calls the handler for the new messages.
     /// Returns the lease and the number of those messages.
     async fn transact<R, F>(
@@ -207,7 +198,7 @@ impl Worker<'_> {
         mut lease: Lease,
         batch: &[Held<R>],
         deliveries: Vec<Delivery>,
-        spans: &[Span],
+        spans: &mut Spans,
         handler: impl FnOnce(HandlerTransaction, Vec<Delivery>) -> F + Clone,
     ) -> Result<(Lease, usize), Failed>
     where
@@ -215,7 +206,7 @@ impl Worker<'_> {
         F: Future<Output = Result<(), BoxError>>,
     {
         let messages = inbox_rows(batch)?;
-        let mut handlers = Handlers::new(self.settings, self.system, batch, spans);
+        let mut handlers = Handlers::new(self.settings, batch, spans);
         let handle =
             |connection, new_indexes| handlers.run(connection, deliveries, new_indexes, handler);
         let transaction = self.settings.inbox.transact(&mut lease, &messages, handle);
@@ -266,21 +257,19 @@ impl Worker<'_> {
     async fn handle_failure<R: Receipt>(
         &self,
         batch: &mut [Held<R>],
-        spans: &[Span],
+        spans: &Spans,
         failed: Failed,
         attempt: Attempt,
     ) -> Ending {
         let kind = failed.error.kind;
-        span::record_failure(spans, kind);
+        spans.record_failure(kind);
         if kind == ErrorKind::Misconfigured {
             return Ending::Fatal(failed.error);
         }
 
         let evidence = failed.evidence(batch);
-        // Without a culprit, the failure is logged in the span of the first message.
-        let index = evidence.culprit.unwrap_or(0);
         let is_worth_splitting = batch::is_worth_splitting(&failed.error, evidence);
-        spans[index].in_scope(|| {
+        spans.of_failure(evidence.culprit).in_scope(|| {
             self.update_outage_status(&failed.error, evidence.is_repeated);
             match batch {
                 [held] => {
