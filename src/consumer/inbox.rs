@@ -1,12 +1,13 @@
 //! [`Inbox`] "claims" a message by inserting it into the inbox table, and processes it in the same
 //! transaction.
 //!
-//! Only the insert decides whether a message is new. It is never retried outside its transaction,
+//! Only the insert can find that a message is new. It is never retried outside its transaction,
 //! because a retry could find the first attempt's row and wrongly report a duplicate.
 
 #[cfg(feature = "broker")]
 mod for_broker;
 mod id_time;
+mod replay;
 mod table;
 
 use std::{
@@ -20,7 +21,10 @@ use sqlx::{Connection, Executor, PgConnection, PgPool};
 
 #[cfg(feature = "broker")]
 pub(super) use self::for_broker::{NameColumn, ServerLimits};
-use self::table::{Table, Target};
+use self::{
+    replay::ReplayLookup,
+    table::{Table, Target},
+};
 use super::{
     backoff::Backoff,
     batch::{self, SplitWarnings},
@@ -94,6 +98,7 @@ pub struct Inbox {
     /// The columns and keys of the table, once they have been read. Clones share them.
     cached_table: Arc<Mutex<Option<Arc<Table>>>>,
     split_warnings: Arc<Mutex<SplitWarnings>>,
+    replay_lookup: Option<Arc<ReplayLookup>>,
 }
 
 impl Inbox {
@@ -131,6 +136,7 @@ impl Inbox {
             retention: None,
             cached_table: Arc::default(),
             split_warnings: Arc::default(),
+            replay_lookup: None,
         })
     }
 
@@ -170,6 +176,28 @@ impl Inbox {
     #[must_use]
     pub fn without_prepared_statements(mut self) -> Self {
         self.target.uses_prepared_statements = false;
+        self
+    }
+
+    /// Makes a replay cheap, by looking the messages of a batch up and inserting only the rest.
+    /// Without this setting, each duplicate from an earlier day moves its stored row to today's
+    /// partition, which is slow and leaves a dead row.
+    ///
+    /// A batch is looked up only if at least a quarter of the previous one, and at least ten of its
+    /// messages, were duplicates. That applies to [`Inbox::process_batch`] and to the batches of a
+    /// `broker::Consumer`, but never to [`Inbox::claim_batch`] or to a single message.
+    ///
+    /// A duplicate that the lookup skips is not counted by the inboxd service. **Its retention
+    /// period does not start again,** so a message that is resent for longer than that period is
+    /// processed again, as it would be with a `DELETE` job.
+    ///
+    /// The lookup needs an inbox in the default mode, READ COMMITTED, and the `select` privilege on
+    /// the message key and on `inbox_day`. If it is not safe for your table, the insert decides as
+    /// usual, and a warning gives the reason once. If the lookup fails, so does that attempt, and
+    /// the next batch is inserted without one.
+    #[must_use]
+    pub fn with_replay_lookup(mut self) -> Self {
+        self.replay_lookup = Some(Arc::default());
         self
     }
 
@@ -457,7 +485,7 @@ impl Inbox {
         let start = Instant::now();
         let work = async {
             let mut transaction = lease.transaction()?;
-            let claims = self.claim_batch(&mut transaction, messages).await?;
+            let claims = self.claim_unless_found(&mut transaction, messages).await?;
             // Give the connection back, or it could not be lent to the handler.
             drop(transaction);
 
@@ -473,6 +501,33 @@ impl Inbox {
             }
             Err(error) => Err(lease.abort(error).await),
         }
+    }
+
+    /// Claims the messages, except those that the replay lookup finds.
+    async fn claim_unless_found(
+        &self,
+        transaction: &mut PgConnection,
+        messages: &[Message],
+    ) -> Result<Vec<Claim>, Error> {
+        let Some(lookup) = self.replay_lookup.as_ref().filter(|_| messages.len() > 1) else {
+            return self.claim_batch(transaction, messages).await;
+        };
+        let found = lookup.find(&self.target, transaction, messages).await;
+        let found = found.map_err(|error| spare_batch(error, messages))?;
+
+        let (indexes, rest): (Vec<usize>, Vec<Message>) = (0..messages.len())
+            .filter(|index| found[*index].is_none())
+            .map(|index| (index, messages[index].clone()))
+            .unzip();
+        let inserted = self.claim_batch(transaction, &rest).await;
+        let inserted = inserted.map_err(|error| spare_batch(error, messages))?;
+
+        let mut claims = vec![Claim::Duplicate; messages.len()];
+        for (index, claim) in indexes.into_iter().zip(inserted) {
+            claims[index] = claim;
+        }
+        lookup.record(messages, &found, &claims);
+        Ok(claims)
     }
 
     /// Counts a failed batch that is retried in parts, and logs it at most once a minute. If the
@@ -548,12 +603,16 @@ impl Inbox {
                 error = Error::new(ErrorKind::Rejected, reason);
             }
         }
-        // Do not reject a whole batch for one bad message, because the others may be valid.
-        if error.kind == ErrorKind::Rejected && messages.len() > 1 {
-            error.kind = ErrorKind::Database;
-        }
-        error
+        spare_batch(error, messages)
     }
+}
+
+/// Keeps a whole batch from being rejected for one bad message, because the others may be valid.
+fn spare_batch(mut error: Error, messages: &[Message]) -> Error {
+    if error.kind == ErrorKind::Rejected && messages.len() > 1 {
+        error.kind = ErrorKind::Database;
+    }
+    error
 }
 
 fn set_timeout_sql(name: &str, timeout: Duration) -> String {

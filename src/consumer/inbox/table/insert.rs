@@ -11,7 +11,7 @@ use crate::{
 };
 
 /// The text of each column of a row. `None` is null.
-type Values = Vec<Option<String>>;
+pub(super) type Values = Vec<Option<String>>;
 
 /// The user's settings for an inbox table. Everything else is read from the database.
 #[derive(Debug, Clone)]
@@ -138,8 +138,8 @@ impl Insert<'_> {
         message: &Message,
     ) -> Result<(), Error> {
         let mut query = self.build_query(self.find_key_sql());
-        for column in self.key_columns() {
-            query = query.bind(self.encode_value(column, message)?);
+        for value in self.encode_key(message)? {
+            query = query.bind(value);
         }
 
         let found = query.fetch_optional(connection).await;
@@ -174,19 +174,12 @@ impl Insert<'_> {
     fn batch_insert_sql(&self) -> String {
         let table = self.target.name.quoted();
         let columns = column_list_sql(&self.columns);
-        let values = join_columns(&self.columns, |number, column| {
-            format!("c{number}::{}", column.type_name)
-        });
-        let arrays = join_columns(&self.columns, |number, _| format!("${number}::text[]"));
-        let aliases = join_columns(&self.columns, |number, _| format!("c{number}"));
+        let (batch, values) = (batch_sql(&self.columns), cast_values_sql(&self.columns));
         let key_positions = join_columns(self.key_columns(), |number, _| number.to_string());
-        let key_texts = join_columns(self.key_columns(), |_, column| {
-            format!(r#"{}::text collate "C""#, quote(&column.name))
-        });
+        let key_texts = key_texts_sql(self.key_columns());
         format!(
-            "insert into {table} ({columns}) \
-             select {values} from unnest({arrays}) as batch ({aliases}) order by {key_positions} \
-             on conflict do nothing returning array[{key_texts}]"
+            "insert into {table} ({columns}) select {values} from {batch} order by {key_positions} \
+             on conflict do nothing returning {key_texts}"
         )
     }
 
@@ -196,6 +189,13 @@ impl Insert<'_> {
 
     fn encode_row(&self, message: &Message) -> Result<Values, Error> {
         self.columns
+            .iter()
+            .map(|column| self.encode_value(column, message))
+            .collect()
+    }
+
+    pub(super) fn encode_key(&self, message: &Message) -> Result<Values, Error> {
+        self.key_columns()
             .iter()
             .map(|column| self.encode_value(column, message))
             .collect()
@@ -217,7 +217,7 @@ impl Insert<'_> {
         Ok(Some(text))
     }
 
-    fn key_columns(&self) -> &[&Column] {
+    pub(super) fn key_columns(&self) -> &[&Column] {
         &self.columns[..self.key_length]
     }
 
@@ -240,7 +240,7 @@ fn join_columns(columns: &[&Column], item: impl Fn(usize, &Column) -> String) ->
     items.join(", ")
 }
 
-fn column_list_sql(columns: &[&Column]) -> String {
+pub(super) fn column_list_sql(columns: &[&Column]) -> String {
     join_columns(columns, |_, column| quote(&column.name))
 }
 
@@ -249,4 +249,26 @@ fn parameter_list_sql(columns: &[&Column]) -> String {
     join_columns(columns, |number, column| {
         format!("${number}::{}", column.type_name)
     })
+}
+
+/// Builds the table `batch`, whose columns `c1`, `c2` and so on each come from an array of texts.
+pub(super) fn batch_sql(columns: &[&Column]) -> String {
+    let arrays = join_columns(columns, |number, _| format!("${number}::text[]"));
+    let aliases = join_columns(columns, |number, _| format!("c{number}"));
+    format!("unnest({arrays}) as batch ({aliases})")
+}
+
+/// Builds the columns of [`batch_sql`] cast to their types, such as `batch.c1::uuid`.
+pub(super) fn cast_values_sql(columns: &[&Column]) -> String {
+    join_columns(columns, |number, column| {
+        format!("batch.c{number}::{}", column.type_name)
+    })
+}
+
+/// Builds an array with the text of each column of a stored key.
+pub(super) fn key_texts_sql(key: &[&Column]) -> String {
+    let texts = join_columns(key, |_, column| {
+        format!(r#"{}::text collate "C""#, quote(&column.name))
+    });
+    format!("array[{texts}]")
 }

@@ -5,13 +5,17 @@
 mod check;
 mod column;
 mod insert;
+mod lookup;
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use sqlx::PgConnection;
 
-pub(super) use self::insert::Target;
 use self::{column::Column, insert::Insert};
+pub(super) use self::{
+    insert::Target,
+    lookup::{Days, Lookup, Search},
+};
 use crate::consumer::{error::Error, kind::ErrorKind, message::Message, outcome::Claim};
 
 const COLUMNS: &str = include_str!("../../../../sql/consumer/columns.sql");
@@ -70,11 +74,19 @@ impl Table {
         let mut claims = Vec::with_capacity(messages.len());
         // A statement has one list of columns, so only neighbours with the same columns share one.
         for group in messages.chunk_by(have_same_columns) {
-            let names = group[0].columns.keys().map(String::as_str).collect();
-            let insert = self.plan(target, names)?;
+            let insert = self.plan_for(target, &group[0])?;
             claims.extend(insert.execute(connection, group).await?);
         }
         Ok(claims)
+    }
+
+    /// Plans the insert of the messages that set the same columns as this one.
+    fn plan_for<'a>(
+        &'a self,
+        target: &'a Target,
+        message: &'a Message,
+    ) -> Result<Insert<'a>, Error> {
+        self.plan(target, message.columns.keys().map(String::as_str).collect())
     }
 
     /// Plans an insert of the id, the topic and the columns in `names`. They must cover a key.
