@@ -2,7 +2,10 @@
 
 use std::{
     panic::resume_unwind,
-    sync::{Mutex, Once},
+    sync::{
+        Mutex, Once,
+        atomic::{AtomicUsize, Ordering},
+    },
     time::Instant,
 };
 
@@ -123,8 +126,9 @@ async fn one_bad_message_in_a_hundred_is_the_only_dead_letter_and_uses_attempts_
 async fn a_postponed_batch_waits_whole_and_if_that_recurs_both_halves_wait() {
     let database = prepared().await;
     let delay = Duration::from_millis(400);
-    let finish = async |_, batch: Vec<Delivery>| match batch[0].attempt {
-        1 | 2 => Err(Failure::retry_after(delay, "not yet").into()),
+    let calls = AtomicUsize::new(0);
+    let finish = async |_, _| match calls.fetch_add(1, Ordering::SeqCst) {
+        0 | 1 => Err(Failure::retry_after(delay, "not yet").into()),
         _ => Ok(()),
     };
     let consumer = consumer(&database.pool).with_attempts(1);
@@ -199,17 +203,127 @@ async fn if_every_batch_fails_the_consumer_pauses_and_dead_letters_nothing() {
 }
 
 #[tokio::test]
-#[ignore = "slow"]
-async fn a_batch_whose_statement_is_too_slow_is_halved_although_it_waits_for_its_own_locks() {
+async fn a_handler_that_gives_up_by_attempt_loses_no_neighbour_of_a_postponed_message() {
     let database = prepared().await;
-    let slow_if_whole = async |mut transaction: HandlerTransaction, batch: Vec<Delivery>| {
-        if batch.len() == 100 {
-            transaction.execute("select pg_sleep(12)").await?;
+    let finish = async |_, batch: Vec<Delivery>| {
+        if batch.iter().any(|delivery| delivery.attempt > 5) {
+            return Err(Failure::reject("too many attempts").into());
+        }
+        if contains(&batch, "37") {
+            return Err(Failure::retry_after(Duration::from_millis(10), "not yet").into());
         }
         Ok(())
     };
-    let consumer = consumer(&database.pool).with_timeout(Duration::from_secs(3));
-    let run = consume(consumer, numbered(0..100, 1), slow_if_whole).await;
+    let run = consume(consumer(&database.pool), numbered(0..100, 100), finish).await;
+
+    assert_eq!(run.dead, ["37"]);
+    assert_eq!(run.calls.iter().filter(|call| call.ids == [37]).count(), 6);
+    assert_worked_once_in_order(&database, 99).await;
+    let attempts: i32 = database.value("select max(attempt) from work").await;
+    assert_eq!(attempts, 1);
+}
+
+#[tokio::test]
+async fn in_an_outage_of_a_dependency_each_message_waits_as_requested_and_none_is_lost() {
+    let database = prepared().await;
+    let (delay, calls) = (Duration::from_millis(50), AtomicUsize::new(0));
+    let finish = async |_, _| {
+        // By then, the messages have been postponed alone several times.
+        if calls.fetch_add(1, Ordering::SeqCst) < 100 {
+            return Err(Failure::retry_after(delay, "503").into());
+        }
+        Ok(())
+    };
+    let consumer = consumer(&database.pool).with_attempts(1);
+    let run = consume(consumer, numbered(0..20, 20), finish).await;
+
     assert_eq!(run.dead, [""; 0]);
-    assert_worked_once_in_order(&database, 100).await;
+    assert_worked_once_in_order(&database, 20).await;
+    for id in 0..20 {
+        let calls = Vec::from_iter(run.calls.iter().filter(|call| call.ids.contains(&id)));
+        assert!(
+            calls
+                .windows(2)
+                .all(|pair| pair[1].at - pair[0].at >= delay)
+        );
+    }
+}
+
+#[tokio::test]
+async fn a_batch_that_fails_only_as_a_batch_gives_one_warning_with_its_error_and_a_count() {
+    let database = prepared().await;
+    database
+        .execute("create table totals (key int primary key)")
+        .await;
+    let upsert = "insert into totals values (1), (1) on conflict (key) do update set key = 1";
+    for (statement, reason, error) in [
+        (upsert, "handler", "cannot affect row a second time"),
+        ("select from missing", "blocked", "42P01"),
+        (
+            "do $$ begin raise deadlock_detected; end $$",
+            "conflict",
+            "40P01",
+        ),
+        (
+            "do $$ begin raise lock_not_available; end $$",
+            "locked",
+            "55P03",
+        ),
+        (
+            "do $$ begin raise disk_full; end $$",
+            "unavailable",
+            "53100",
+        ),
+    ] {
+        let (log, _capturing) = capture_log();
+        let recorder = metrics_exporter_prometheus::PrometheusBuilder::new().build_recorder();
+        let _recording = metrics::set_default_local_recorder(&recorder);
+        let finish = async |mut transaction: HandlerTransaction, batch: Vec<Delivery>| {
+            if batch.len() > 1 {
+                transaction.execute(statement).await?;
+            }
+            Ok(())
+        };
+        let run = consume(consumer(&database.pool), numbered(0..4, 1), finish).await;
+
+        assert_eq!(run.dead, [""; 0]);
+        let warnings = logged(&log, "retried in smaller parts");
+        assert_eq!(warnings.len(), 1, "{reason}: {warnings:?}");
+        assert!(
+            warnings[0].contains("WARN") && warnings[0].contains(error),
+            "{warnings:?}"
+        );
+        let series = format!(r#"batch_splits_total{{inbox="public.inbox",reason="{reason}"}} 3"#);
+        let metrics = recorder.handle().render();
+        assert!(metrics.contains(&series), "{metrics}");
+        database.execute("delete from inbox").await;
+    }
+}
+
+#[tokio::test]
+#[ignore = "slow"]
+async fn a_batch_that_hangs_is_halved_with_a_warning_and_the_server_ends_its_statement() {
+    let database = prepared().await;
+    for hangs_in_sql in [false, true] {
+        let (log, _capturing) = capture_log();
+        let hang_if_whole = async |mut transaction: HandlerTransaction, batch: Vec<Delivery>| {
+            if batch.len() == 100 && hangs_in_sql {
+                transaction.execute("select pg_sleep(600)").await?;
+            } else if batch.len() == 100 {
+                pending::<()>().await;
+            }
+            Ok(())
+        };
+        let consumer = consumer(&database.pool).with_timeout(Duration::from_secs(3));
+        let run = consume(consumer, numbered(0..100, 1), hang_if_whole).await;
+
+        assert_eq!(run.sizes(), [100, 50, 50]);
+        assert_worked_once_in_order(&database, 100).await;
+        let warnings = logged(&log, "retried in smaller parts");
+        let error = "the handler failed: the transaction exceeded its time limit of 3s";
+        assert!(warnings[0].contains(error), "{warnings:?}");
+        database
+            .execute("delete from inbox; delete from work")
+            .await;
+    }
 }

@@ -10,15 +10,3 @@ mod slowness;
 mod telemetry;
 
 use crate::support::broker::*;
-
-/// Writes this thread's log to the returned file, until the second value is dropped.
-fn capture_log() -> (tempfile::NamedTempFile, impl Sized) {
-    let log = tempfile::NamedTempFile::new().unwrap();
-    let subscriber = tracing_subscriber::fmt()
-        .with_ansi(false)
-        .with_writer(log.reopen().unwrap());
-    // With only one subscriber, an event that another test's thread meets first stays disabled.
-    let second = tracing::Dispatch::new(tracing_subscriber::registry());
-    let default = tracing::subscriber::set_default(subscriber.finish());
-    (log, (default, second))
-}

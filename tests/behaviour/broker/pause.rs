@@ -267,6 +267,27 @@ async fn expired_ids_are_dead_lettered_and_ids_without_a_time_pause_the_consumer
 }
 
 #[tokio::test]
+async fn a_uuidv4_in_a_uuidv7_inbox_becomes_a_dead_letter_and_does_not_hold_up_its_key() {
+    let database = database().await;
+    let init = inboxd(&database, &["init", "--partition-by=message_id"]);
+    init.run().await.success();
+    let now = database.value("select now()").await;
+    let good = |name| MessageId::from_event(now, name).unwrap().to_string();
+    let uuidv4 = "3f2b8c1e-5d47-4a9b-8e60-7c1d2a9f4b35".to_owned();
+    let messages = [good("a"), uuidv4, good("b")].map(|id| message(id, "sound"));
+
+    let consumer = consumer(&database.pool)
+        .ordered_by(|_| Some("one".into()))
+        .with_batches(3, PATIENCE);
+    let dead = consume(consumer, messages.into(), async |_, _| Ok(())).await;
+    assert!(
+        dead.len() == 1 && dead[0].contains("not a UUIDv7"),
+        "{dead:?}"
+    );
+    assert_eq!(database.value::<i64>("select count(*) from inbox").await, 2);
+}
+
+#[tokio::test]
 async fn a_pause_does_not_use_up_the_patience_for_a_blocked_message() {
     let database = prepared().await;
     let blocked_calls = AtomicUsize::new(0);

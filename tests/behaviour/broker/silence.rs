@@ -232,23 +232,27 @@ async fn a_claim_that_is_answered_just_after_the_time_limit_uses_up_no_attempt()
     assert_worked_once_in_order(&database, 1).await;
 }
 
-async fn show_idle_timeout(connection: &mut sqlx::PgConnection) -> sqlx::Result<String> {
-    let show = sqlx::query_scalar("show idle_in_transaction_session_timeout");
+async fn show(connection: &mut sqlx::PgConnection, name: &str) -> sqlx::Result<String> {
+    let show = sqlx::query_scalar("select current_setting($1)").bind(name);
     show.fetch_one(connection).await
 }
 
 #[tokio::test]
-async fn only_a_consumer_limits_idle_transactions_and_a_lower_limit_of_the_server_stays() {
+async fn only_a_consumer_limits_statements_and_idle_time_and_a_lower_limit_of_the_server_stays() {
     let database = prepared().await;
-    for (of_server, limit, expected) in [
-        ("0", None, "75s"),
-        ("1h", None, "75s"),
-        ("50s", None, "50s"),
-        ("0", Some(Duration::from_secs(600)), "615s"),
-        ("0", Some(Duration::MAX), "2147483647ms"),
+    let (idle, statement) = ("idle_in_transaction_session_timeout", "statement_timeout");
+    for (name, of_server, limit, expected) in [
+        (idle, "0", None, "75s"),
+        (idle, "1h", None, "75s"),
+        (idle, "50s", None, "50s"),
+        (idle, "0", Some(Duration::from_secs(600)), "615s"),
+        (idle, "0", Some(Duration::MAX), "2147483647ms"),
+        (statement, "0", None, "61s"),
+        (statement, "1h", None, "61s"),
+        (statement, "50s", None, "50s"),
     ] {
         database.execute("delete from inbox").await;
-        let setting = [("idle_in_transaction_session_timeout", of_server)];
+        let setting = [(name, of_server)];
         let pool = PgPoolOptions::new()
             .max_connections(1)
             .connect_lazy_with(database.options.clone().options(setting));
@@ -264,14 +268,13 @@ async fn only_a_consumer_limits_idle_transactions_and_a_lower_limit_of_the_serve
 
         // The later messages run in chained transactions.
         let handler = async |mut transaction: HandlerTransaction, _| {
-            assert_eq!(show_idle_timeout(&mut transaction).await?, expected);
+            assert_eq!(show(&mut transaction, name).await?, expected);
             Ok(())
         };
         assert_eq!(consume(consumer, numbered(0..5, 1), handler).await, [""; 0]);
 
         let message = Message::new(MessageId::new("other").unwrap(), QUEUE);
-        let show =
-            async |mut transaction: HandlerTransaction| show_idle_timeout(&mut transaction).await;
+        let show = async |mut transaction: HandlerTransaction| show(&mut transaction, name).await;
         let outcome = inbox.process(&pool, &message, show).await.unwrap();
         assert_eq!(outcome, Outcome::Processed(of_server.to_owned()));
     }

@@ -15,6 +15,8 @@ use super::{
 /// Longer than the consumer needs to test the server and to report the result.
 const DELAY: Duration = Duration::from_secs(20);
 const LIMIT: Duration = Duration::from_secs(28);
+/// Its `statement_timeout` is shorter than [`DELAY`], but must not end the wait for a standby.
+const SHORT_LIMIT: Duration = Duration::from_secs(18);
 const ACQUIRE_TIMEOUT: Duration = Duration::from_secs(5);
 
 #[tokio::test]
@@ -53,13 +55,13 @@ async fn slow_handler(database: &Database, role: &str, pool_size: u32, id: usize
         sleep(DELAY).await;
         work(transaction, delivery).await
     };
-    process_undisturbed(&pool, id, handler).await;
+    process_undisturbed(&pool, id, LIMIT, handler).await;
 
     let one = format!("select from pg_stat_activity where usename = '{role}' having count(*) = 1");
     database.wait_for(&one).await;
 }
 
-/// A commit waits for a synchronous standby, whose replay is paused for most of the time limit.
+/// A commit waits for a synchronous standby, whose replay is paused for longer than the time limit.
 async fn slow_standby(database: &Database, standby: &Server, id: usize) {
     let standby = Database::on_port(standby.port, "postgres");
     standby.execute("select pg_wal_replay_pause()").await;
@@ -76,7 +78,7 @@ async fn slow_standby(database: &Database, standby: &Server, id: usize) {
         database.wait_for(waiting).await;
         standby.execute("select pg_wal_replay_resume()").await;
     };
-    tokio::join!(process_undisturbed(&pool, id, handler), resume);
+    tokio::join!(process_undisturbed(&pool, id, SHORT_LIMIT, handler), resume);
 }
 
 /// A consumer has no messages for longer than the server would keep its transaction.
@@ -96,9 +98,10 @@ async fn idle_consumer(database: &Database) {
 async fn process_undisturbed(
     pool: &PgPool,
     id: usize,
+    limit: Duration,
     handler: impl AsyncFn(HandlerTransaction, Delivery) -> anyhow::Result<()>,
 ) {
-    let consumer = consumer(pool).with_timeout(LIMIT);
+    let consumer = consumer(pool).with_timeout(limit);
     let (health, calls) = (consumer.health(), AtomicUsize::new(0));
     let source = MemorySource::new([message(id, "sound")]);
     let counting = |transaction, delivery| {

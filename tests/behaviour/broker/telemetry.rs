@@ -51,6 +51,30 @@ async fn a_handler_of_batches_runs_in_a_span_that_counts_its_messages() {
 }
 
 #[tokio::test]
+async fn a_message_of_a_batch_handler_has_its_own_span_for_a_hook_or_when_it_is_alone() {
+    let database = prepared().await;
+    let (log, _capturing) = capture_log();
+    let consume_batch = async |consumer: Consumer, ids| {
+        let (consumer, source) = (
+            consumer.with_batches(3, PATIENCE),
+            MemorySource::new(numbered(ids, 1)),
+        );
+        let run = consumer.run_batches(source, pending::<()>(), async |_, _| {
+            tracing::info!("booked");
+            anyhow::Ok(())
+        });
+        timeout(PATIENCE, run).await.unwrap().unwrap();
+    };
+
+    let hooked = consumer(&database.pool).with_span_hook(|_, _| tracing::info!("hooked"));
+    consume_batch(hooked, 0..3).await;
+    assert_eq!(logged(&log, "hooked").len(), 3);
+    // The other two messages are duplicates.
+    consume_batch(consumer(&database.pool), 1..4).await;
+    assert_eq!(logged(&log, r#"messaging.message.id="3""#).len(), 1);
+}
+
+#[tokio::test]
 async fn duplicates_retries_and_dead_letters_are_counted() {
     let database = prepared().await;
     let recorder = metrics_exporter_prometheus::PrometheusBuilder::new().build_recorder();

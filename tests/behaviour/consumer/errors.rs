@@ -93,6 +93,48 @@ async fn a_missing_partition_is_distinguished_from_a_message_that_is_too_old() {
 }
 
 #[tokio::test]
+async fn without_any_setting_good_ids_wait_for_partitions_and_only_a_range_of_ids_rejects_others() {
+    let database = database().await;
+    let tables = "create table by_id (message_id uuid primary key) partition by range (message_id);
+        create table by_hash (message_id uuid primary key) partition by hash (message_id)";
+    database.execute(tables).await;
+    let now_ms: i64 = database
+        .value("select extract(epoch from now())::bigint * 1000")
+        .await;
+    let ulid = format!("{now_ms:012x}{}", "2".repeat(20));
+    let uuidv4 = "3f2b8c1e-5d47-4a9b-8e60-7c1d2a9f4b35";
+    for (table, id, kind) in [
+        ("by_id", ulid.as_str(), ErrorKind::NoPartition),
+        ("by_id", uuidv4, ErrorKind::Rejected),
+        ("by_hash", uuidv4, ErrorKind::NoPartition),
+    ] {
+        let inbox = Inbox::new(table).unwrap();
+        let error = process(&inbox, &database.pool, &message(id))
+            .await
+            .unwrap_err();
+        assert_eq!(error.kind(), kind, "{table} {id}: {error}");
+    }
+}
+
+#[tokio::test]
+async fn a_batch_that_is_split_logs_its_error_although_every_message_succeeds() {
+    let database = database().await;
+    let inbox = create_tables(&database).await;
+    let (log, _capturing) = capture_log();
+    let batch = ["a", "b", "c", "d"].map(message);
+    let handler = async |_, new: Vec<usize>| {
+        if new.len() > 1 {
+            Err("too many")
+        } else {
+            Ok(())
+        }
+    };
+    let results = inbox.process_batch(&database.pool, &batch, handler).await;
+    assert!(results.iter().all(Result::is_ok), "{results:?}");
+    assert_eq!(logged(&log, "the handler failed: too many").len(), 1);
+}
+
+#[tokio::test]
 async fn an_error_of_the_server_decides_what_becomes_of_the_message() {
     let database = database().await;
     let inbox = create_tables(&database).await;

@@ -3,6 +3,7 @@
 
 mod errors;
 mod owners;
+mod replay;
 mod storm;
 mod tables;
 
@@ -20,7 +21,11 @@ use inboxd::consumer::{
 use sqlx::{PgPool, Row, postgres::PgPoolOptions};
 use tokio_util::sync::CancellationToken;
 
-use crate::support::{Database, Proxy, Server, database, inboxd};
+use crate::support::{
+    Database, Proxy, Server,
+    broker::{capture_log, logged},
+    database, inboxd,
+};
 
 /// An inbox as `inboxd init` creates it, and a table in which handlers record their work without
 /// any check.

@@ -19,6 +19,9 @@ pub(crate) use super::{Database, PATIENCE, Proxy, Server, database, eventually, 
 pub(crate) const QUEUE: &str = "orders";
 pub(crate) const DEAD_LETTERS: &str = "dead";
 
+/// A part of the replay lookup's statement that no other statement has.
+pub(crate) const LOOKUP: &str = "cross join lateral";
+
 /// An inbox, and a table in which handlers record their work without any check.
 pub(crate) async fn prepare(database: Database) -> Database {
     inboxd(&database, &["init"]).run().await.success();
@@ -35,10 +38,16 @@ pub(crate) fn consumer(pool: &PgPool) -> Consumer {
     named("billing", "inbox", pool)
 }
 
-pub(crate) fn named(name: &str, inbox: &str, pool: &PgPool) -> Consumer {
-    let inbox = Inbox::new(inbox)
-        .unwrap()
-        .with_lock_timeout(Duration::from_millis(500));
+pub(crate) fn named(name: &str, table: &str, pool: &PgPool) -> Consumer {
+    consumer_of(name, inbox(table), pool)
+}
+
+pub(crate) fn inbox(table: &str) -> Inbox {
+    let inbox = Inbox::new(table).unwrap();
+    inbox.with_lock_timeout(Duration::from_millis(500))
+}
+
+pub(crate) fn consumer_of(name: &str, inbox: Inbox, pool: &PgPool) -> Consumer {
     Consumer::new(name, inbox, pool.clone(), IdSource::header("event-id"))
         .with_backoff(Duration::from_millis(10), Duration::from_millis(100))
 }
@@ -203,4 +212,23 @@ pub(crate) async fn receive_all(dead: &mut impl Source, count: usize) -> Vec<Raw
         letters.push(dead_letter(dead).await);
     }
     letters
+}
+
+/// Writes this thread's log to the returned file, until the second value is dropped.
+pub(crate) fn capture_log() -> (tempfile::NamedTempFile, impl Sized) {
+    let log = tempfile::NamedTempFile::new().unwrap();
+    let subscriber = tracing_subscriber::fmt()
+        .with_ansi(false)
+        .with_writer(log.reopen().unwrap());
+    // With only one subscriber, an event that another test's thread meets first stays disabled.
+    let second = tracing::Dispatch::new(tracing_subscriber::registry());
+    let default = tracing::subscriber::set_default(subscriber.finish());
+    (log, (default, second))
+}
+
+/// The lines of a captured log that contain this text.
+pub(crate) fn logged(log: &tempfile::NamedTempFile, text: &str) -> Vec<String> {
+    let log = std::fs::read_to_string(log).unwrap();
+    let lines = log.lines().filter(|line| line.contains(text));
+    lines.map(String::from).collect()
 }

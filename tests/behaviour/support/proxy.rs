@@ -36,6 +36,7 @@ pub(crate) enum Loss {
 struct Route {
     target: u16,
     swallowed: Option<&'static str>,
+    expected: Option<&'static str>,
     planned_silence: Option<(Loss, ServerSide)>,
     replaced: Vec<(Vec<u8>, Vec<u8>)>,
     requests: u64,
@@ -71,6 +72,7 @@ impl Proxy {
         let route = Arc::new(Mutex::new(Route {
             target,
             swallowed: None,
+            expected: None,
             planned_silence: None,
             replaced: Vec::new(),
             requests: 0,
@@ -119,6 +121,16 @@ impl Proxy {
     /// Whether the request of [`Proxy::silence_at`] is still to come.
     pub(crate) fn is_silence_pending(&self) -> bool {
         self.route.lock().unwrap().planned_silence.is_some()
+    }
+
+    /// Watches for a request that contains this text, without disturbing it.
+    pub(crate) fn expect(&self, request: &'static str) {
+        self.route.lock().unwrap().expected = Some(request);
+    }
+
+    /// Whether the request of [`Proxy::expect`] has passed.
+    pub(crate) fn has_seen_expected(&self) -> bool {
+        self.route.lock().unwrap().expected.is_none()
     }
 
     /// Forwards new connections to another port, as a changed DNS record does.
@@ -209,6 +221,7 @@ async fn forward(
             route.lock().unwrap().requests += 1;
             let is_sent =
                 |text: &mut &str| String::from_utf8_lossy(&buffer[..length]).contains(*text);
+            route.lock().unwrap().expected.take_if(is_sent);
             if route.lock().unwrap().swallowed.take_if(is_sent).is_some() {
                 is_silent.store(true, Ordering::SeqCst);
             }

@@ -448,6 +448,12 @@ async fn throughput() {
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "a benchmark"]
+async fn replays() {
+    replay::compare(start().await).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "a benchmark"]
 async fn memory_with_a_backlog() {
     throughput::memory(start().await).await;
 }

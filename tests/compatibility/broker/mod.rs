@@ -9,6 +9,8 @@ mod kafka;
 mod nats;
 #[cfg(feature = "rabbitmq")]
 mod rabbitmq;
+#[cfg(feature = "kafka")]
+mod replay;
 mod storm;
 mod throughput;
 

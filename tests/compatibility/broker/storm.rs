@@ -156,23 +156,27 @@ pub(super) async fn in_ordered_batches(broker: impl Broker, handler: Handler) {
             .ordered(consumer)
             .with_batches(50, Duration::from_millis(5))
     };
-    storm(&broker, handler, 5_000, 199, configure).await;
+    let has_looked_up = storm(&broker, handler, 5_000, 199, configure).await;
+    assert!(has_looked_up);
 }
 
+/// Returns whether the replay lookup was used.
 async fn storm(
     broker: &impl Broker,
     handler: Handler,
     messages: usize,
     flaky_every: usize,
     configure: impl Fn(Consumer) -> Consumer,
-) {
+) -> bool {
     let direct = prepared().await;
     let proxy = Proxy::start(direct.options.get_port()).await;
     let pool = PgPoolOptions::new().connect_lazy_with(direct.options.clone().port(proxy.port));
+    proxy.expect(LOOKUP);
     let gate = Arc::new(AtomicUsize::new(0));
     let first_tries = FirstTries::default();
     let start = async || {
-        let consumer = first_tries.count_for(configure(consumer(&pool)));
+        let consumer = consumer_of("billing", inbox("inbox").with_replay_lookup(), &pool);
+        let consumer = first_tries.count_for(configure(consumer));
         Running::start(consumer, broker.source().await, handler, Arc::clone(&gate))
     };
 
@@ -191,6 +195,12 @@ async fn storm(
         sent.iter_mut()
             .step_by(flaky_every)
             .for_each(|message| message.payload = "flaky".into());
+        // A replay of the last wave's beginning, which is processed, precedes each wave.
+        if let Some(start) = first.checked_sub(wave) {
+            broker
+                .publish(&numbered(start..start + wave * 2 / 5, KEYS))
+                .await;
+        }
         broker.publish(&sent).await;
         // The others are sent once, so that nothing makes up for an early acknowledgement.
         broker
@@ -228,4 +238,5 @@ async fn storm(
     broker.drained().await;
     running.remove(0).stop().await;
     assert_worked_once_in_order(&direct, messages).await;
+    proxy.has_seen_expected()
 }

@@ -14,9 +14,9 @@ use uuid::Uuid;
 
 use super::*;
 
-const ROUNDS: usize = 7;
-const CONCURRENCY: usize = 10;
-const BATCH: usize = 100;
+pub(super) const ROUNDS: usize = 7;
+pub(super) const CONCURRENCY: usize = 10;
+pub(super) const BATCH: usize = 100;
 
 /// Messages at each end of a round that are not timed, while buffers fill and drain.
 const MARGIN: usize = 1_000;
@@ -54,6 +54,8 @@ impl Workload {
 enum Client {
     ByHand,
     Library,
+    /// The library with the replay lookup, which new messages never switch on.
+    WithLookup,
 }
 
 const VARIANTS: &[(Client, Workload)] = &[
@@ -63,10 +65,11 @@ const VARIANTS: &[(Client, Workload)] = &[
     (Client::Library, Workload::StatementPerMessage),
     (Client::ByHand, Workload::StatementPerBatch),
     (Client::Library, Workload::StatementPerBatch),
+    (Client::WithLookup, Workload::StatementPerBatch),
 ];
 
 /// The variants whose rates are divided, round by round.
-const RATIOS: &[(usize, usize)] = &[(1, 0), (3, 2), (5, 4), (5, 3)];
+const RATIOS: &[(usize, usize)] = &[(1, 0), (3, 2), (5, 4), (5, 3), (6, 4)];
 
 /// One variant's part of a round.
 struct Round {
@@ -121,8 +124,8 @@ impl Round {
         }
     }
 
-    async fn with_library(&self, broker: &impl Broker, pool: &PgPool) {
-        let consumer = consumer(pool)
+    async fn with_library(&self, broker: &impl Broker, pool: &PgPool, inbox: Inbox) {
+        let consumer = consumer_of("billing", inbox, pool)
             .with_concurrency(CONCURRENCY)
             .with_batches(self.workload.batch_size(), Duration::from_millis(10));
         let (source, finished) = (broker.source().await, self.finished.cancelled());
@@ -211,7 +214,11 @@ pub(super) async fn compare<B: Broker>(broker: B) {
             let round = &Round::publish(&broker, workload).await;
             match client {
                 Client::ByHand => broker.consume_by_hand(ByHand { round, pool }).await,
-                Client::Library => round.with_library(&broker, pool).await,
+                Client::Library => round.with_library(&broker, pool, inbox("inbox")).await,
+                Client::WithLookup => {
+                    let inbox = inbox("inbox").with_replay_lookup();
+                    round.with_library(&broker, pool, inbox).await;
+                }
             }
             assert_eq!(round.done.get(), workload.messages());
             broker.clear().await;
@@ -240,7 +247,7 @@ fn memory_mib(label: &str) -> u64 {
     kib / 1_024
 }
 
-fn print(name: &str, digits: usize, mut values: [f64; ROUNDS]) {
+pub(super) fn print(name: &str, digits: usize, mut values: [f64; ROUNDS]) {
     values.sort_by(f64::total_cmp);
     let [least, median, most] = [0, ROUNDS / 2, ROUNDS - 1].map(|index| values[index]);
     println!("{name:64} {median:.digits$} ({least:.digits$}–{most:.digits$})");

@@ -1,0 +1,157 @@
+//! A benchmark, not a test: a replay through `run_batches` with the replay lookup, beside the same
+//! replay on an ordinary table. `throughput.rs` says how to run it.
+
+use std::{
+    sync::{Arc, Mutex},
+    time::Instant,
+};
+
+use inboxd::consumer::MessageId;
+use uuid::Uuid;
+
+use super::{
+    throughput::{BATCH, CONCURRENCY, ROUNDS, print},
+    *,
+};
+use crate::support::scenario::Scenario;
+
+const REPLAYED_DAYS_AGO: [usize; 2] = [1, 3];
+const ROWS_OF_REPLAYED_DAY: usize = 100_000;
+const ROWS_OF_OTHER_DAY: usize = 10_000;
+
+pub(super) async fn compare(broker: impl Broker) {
+    println!("\nreplays: median and range of {ROUNDS} rounds");
+    for retention_days in [7, 90] {
+        let scenario = fill_tables(retention_days).await;
+        for days_ago in REPLAYED_DAYS_AGO {
+            let name = format!("retention of {retention_days} days, {days_ago} days ago");
+            let rounds = measure(&broker, &scenario, days_ago).await;
+            print(
+                &format!("{name}: ordinary table"),
+                0,
+                rounds.map(|round| round.ordinary_rate),
+            );
+            print(
+                &format!("{name}: inbox"),
+                0,
+                rounds.map(|round| round.inbox_rate),
+            );
+            let ratios = rounds.map(|round| round.inbox_rate / round.ordinary_rate);
+            print(&format!("{name}: inbox / ordinary table"), 2, ratios);
+            print(
+                &format!("{name}: dead rows (%)"),
+                1,
+                rounds.map(|round| round.dead_percent),
+            );
+        }
+    }
+}
+
+/// An inbox with rows in each partition up to today's, and the table `ordinary` with the same rows.
+async fn fill_tables(retention_days: usize) -> Scenario {
+    let server = Server::start(&[("fsync", "on"), ("shared_buffers", "512MB")]);
+    let scenario = Scenario::on(server).await;
+    scenario
+        .ok(&["init", &format!("--retention={retention_days}d")])
+        .await;
+    for days_ago in (0..=retention_days).rev() {
+        scenario.live_days(1).await;
+        let is_replayed = REPLAYED_DAYS_AGO.contains(&days_ago);
+        let rows = if is_replayed {
+            ROWS_OF_REPLAYED_DAY
+        } else {
+            ROWS_OF_OTHER_DAY
+        };
+        for first in (0..rows).step_by(Inbox::MAX_BATCH) {
+            let insert = format!(
+                "insert into inbox (message_id, topic) select {}, 'orders'
+                 from generate_series({first}, {first} + {} - 1) as number",
+                id_sql(days_ago),
+                Inbox::MAX_BATCH
+            );
+            scenario.app.execute(&insert).await;
+        }
+    }
+    let copy = "create table ordinary (message_id uuid primary key, topic text not null);
+        insert into ordinary select message_id, topic from inbox order by inbox_day, ctid";
+    scenario.app.execute(copy).await;
+    scenario.admin.execute("vacuum analyze").await;
+    scenario.admin.execute("checkpoint").await;
+    scenario
+}
+
+fn id_sql(days_ago: usize) -> String {
+    format!("md5('{days_ago}:' || number)::uuid")
+}
+
+#[derive(Clone, Copy, Default)]
+struct Round {
+    ordinary_rate: f64,
+    inbox_rate: f64,
+    dead_percent: f64,
+}
+
+async fn measure(broker: &impl Broker, scenario: &Scenario, days_ago: usize) -> [Round; ROUNDS] {
+    let database = &scenario.app;
+    let ids = format!(
+        "select array_agg({}) from generate_series(0, {ROWS_OF_REPLAYED_DAY} - 1) as number",
+        id_sql(days_ago)
+    );
+    let mut ids: Vec<Uuid> = database.value(&ids).await;
+    // Each dead row belongs to a duplicate that has moved to today's partition.
+    let count_today =
+        "select count(*) from inbox where inbox_day = (now() at time zone 'UTC')::date";
+
+    let mut rounds = [Round::default(); ROUNDS];
+    for (number, round) in rounds.iter_mut().enumerate() {
+        let rows_before: i64 = database.value(count_today).await;
+        for is_inbox in [number % 2 == 0, number % 2 == 1] {
+            if is_inbox {
+                let inbox = inbox("inbox").with_replay_lookup();
+                round.inbox_rate = replay(broker, database, inbox, &ids).await;
+            } else {
+                round.ordinary_rate = replay(broker, database, inbox("ordinary"), &ids).await;
+            }
+        }
+        let moved = database.value::<i64>(count_today).await - rows_before;
+        round.dead_percent = 100.0 * moved as f64 / ids.len() as f64;
+        // The next round begins with messages that have not moved yet.
+        ids.rotate_left(ROWS_OF_REPLAYED_DAY / ROUNDS);
+    }
+    rounds
+}
+
+/// Returns the messages per second from the arrival of the first to that of the last. That includes
+/// the first batches, which are not looked up.
+async fn replay(broker: &impl Broker, database: &Database, inbox: Inbox, ids: &[Uuid]) -> f64 {
+    for ids in ids.chunks(1_000) {
+        let messages: Vec<_> = ids.iter().map(|id| message(id, "sound")).collect();
+        broker.publish(&messages).await;
+    }
+
+    let (arrivals, has_all) = (Arc::new(Mutex::new(Vec::new())), CancellationToken::new());
+    let id_source = IdSource::custom({
+        let (arrivals, has_all, count) = (Arc::clone(&arrivals), has_all.clone(), ids.len());
+        move |delivery| {
+            let mut arrivals = arrivals.lock().unwrap();
+            arrivals.push(Instant::now());
+            if arrivals.len() == count {
+                has_all.cancel();
+            }
+            MessageId::new(delivery.header("event-id")?).ok()
+        }
+    });
+    let is_done = async {
+        has_all.cancelled().await;
+        broker.drained().await;
+    };
+    let consumer = Consumer::new("billing", inbox, database.pool.clone(), id_source)
+        .with_concurrency(CONCURRENCY)
+        .with_batches(BATCH, Duration::from_millis(10));
+    let handler = async |_, _| -> anyhow::Result<()> { panic!("a replayed message is new") };
+    let run = consumer.run_batches(broker.source().await, is_done, handler);
+    timeout(PATIENCE, run).await.unwrap().unwrap();
+
+    let arrivals = arrivals.lock().unwrap();
+    ids.len() as f64 / (arrivals[ids.len() - 1] - arrivals[0]).as_secs_f64()
+}
