@@ -22,7 +22,13 @@ use axum::{Json, Router, extract::State, http::StatusCode, routing::post};
 use inboxd::consumer::{Disposition, Inbox, Message, MessageId};
 use serde::Deserialize;
 use sqlx::{PgPool, postgres::PgPoolOptions};
-use tokio::signal::unix::{SignalKind, signal};
+use tokio::{
+    signal::unix::{SignalKind, signal},
+    time::timeout,
+};
+
+/// `Inbox::process` has no time limit, and would wait for ever on a connection that is silent.
+const TIME_LIMIT: Duration = Duration::from_secs(20);
 
 #[derive(Deserialize)]
 struct Payment {
@@ -39,15 +45,22 @@ async fn receive(
         return StatusCode::UNPROCESSABLE_ENTITY;
     };
     let message = Message::new(id, "payments").with("provider", "acme");
-    let result = inbox.process(&pool, &message, async |mut transaction| {
+    let processing = inbox.process(&pool, &message, async |mut transaction| {
         sqlx::query("insert into payments (customer, cents) values ($1, $2)")
             .bind(&payment.customer)
             .bind(payment.cents)
             .execute(&mut *transaction)
             .await
     });
+    let Ok(result) = timeout(TIME_LIMIT, processing).await else {
+        tracing::warn!(
+            payment.event_id,
+            "booking a payment timed out after {TIME_LIMIT:?}"
+        );
+        return StatusCode::SERVICE_UNAVAILABLE;
+    };
     // A duplicate is a success too. The provider repeats a request until it gets one.
-    let Err(error) = result.await else {
+    let Err(error) = result else {
         return StatusCode::NO_CONTENT;
     };
     tracing::warn!(payment.event_id, %error, "a payment was not booked");

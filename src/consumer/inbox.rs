@@ -228,6 +228,9 @@ impl Inbox {
     /// five attempts in total. Each attempt calls a clone of the handler. If the handler fails or
     /// panics, or if the returned future is dropped, the transaction is rolled back.
     ///
+    /// There is no time limit, so a connection that has gone silent hangs this call. Wrap it in
+    /// `tokio::time::timeout`, and treat an expired limit like an error.
+    ///
     /// # Errors
     /// Returns an error if the message was not processed, or if the outcome of the commit is
     /// unknown. Do not acknowledge the message, and on Kafka do not go on to the next record, whose

@@ -167,8 +167,12 @@ impl Consumer {
     }
 
     /// Limits the total size, in bytes, of the payloads that the consumer keeps in memory. This
-    /// limit applies in addition to [`Consumer::with_prefetch`]. The default is 64 MiB. The
-    /// broker's client library can buffer about the same amount in addition.
+    /// limit applies in addition to [`Consumer::with_prefetch`]. The default is 64 MiB.
+    ///
+    /// The process needs more than that, because a running transaction has a copy of its payloads,
+    /// and the source has buffers. On Kafka, those take up to 32 MiB, plus librdkafka's
+    /// `queued.max.messages.kbytes` (64 MiB) and `fetch.max.bytes` (50 MiB) for each broker. With
+    /// records of 500 kB and a stalled handler, we measured 316 MB, or 149 MB with a limit of 4 MiB.
     pub fn with_prefetch_bytes(mut self, bytes: usize) -> Self {
         self.settings.demand.prefetch_bytes = bytes.max(1);
         self

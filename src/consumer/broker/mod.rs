@@ -100,7 +100,7 @@
 //! ends as soon as a handler commits. The consumer guarantees the following:
 //!
 //! - The pause never causes a message to be dead-lettered sooner than its normal retries would.
-//! - While no handler commits, at most 10 of the messages that begin to fail are dead-lettered. A
+//! - If the handler starts to fail for every message, at most 10 of them become dead letters. A
 //!   restart resets that count, so do not restart a process because its consumer is paused.
 //! - [`Failure::reject`] takes effect even during a pause.
 //!
