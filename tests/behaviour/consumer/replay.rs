@@ -151,10 +151,9 @@ const ROWS_OF_ANOTHER_SERVICE: &str =
 const WIDEN_KEY: &str =
     "alter table inbox drop constraint inbox_pkey, add primary key (consumer, message_id)";
 
-/// The messages of [`ROWS_OF_ANOTHER_SERVICE`], for the first service.
-fn batch_of_billing() -> Vec<Message> {
+fn batch_of_billing(ids: Range<u32>) -> Vec<Message> {
     let for_billing = |message: Message| message.with("consumer", "billing");
-    batch(0..10).into_iter().map(for_billing).collect()
+    batch(ids).into_iter().map(for_billing).collect()
 }
 
 #[tokio::test]
@@ -169,7 +168,12 @@ async fn a_key_that_is_widened_between_an_undo_and_a_new_adoption_skips_nothing(
     scenario.app.execute(WIDEN_KEY).await;
     scenario.app.execute(ROWS_OF_ANOTHER_SERVICE).await;
     adopt(&scenario).await;
-    assert_eq!(count_new(&inbox, pool, &batch_of_billing()).await, 10);
+    // The replay continues, and finds out on which day the rows are now.
+    assert_eq!(
+        count_new(&inbox, pool, &batch_of_billing(900..910)).await,
+        0
+    );
+    assert_eq!(count_new(&inbox, pool, &batch_of_billing(0..10)).await, 10);
 }
 
 #[tokio::test]
@@ -182,7 +186,7 @@ async fn a_narrower_unique_index_on_one_partition_is_not_taken_for_the_key() {
 
     let (inbox, pool) = (inbox_with_lookup(), &scenario.app.pool);
     begin_replay(&inbox, pool).await;
-    assert_eq!(count_new(&inbox, pool, &batch_of_billing()).await, 10);
+    assert_eq!(count_new(&inbox, pool, &batch_of_billing(0..10)).await, 10);
     assert_eq!(logged(&log, "exactly one unique key").len(), 1);
 }
 
@@ -204,7 +208,7 @@ async fn an_ordinary_table_is_not_looked_up_whatever_columns_and_children_it_has
         begin_replay(&inbox, pool).await;
         database.execute(change).await;
         assert_eq!(
-            count_new(&inbox, pool, &batch_of_billing()).await,
+            count_new(&inbox, pool, &batch_of_billing(0..10)).await,
             10,
             "{change}"
         );
