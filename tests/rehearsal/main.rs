@@ -76,6 +76,8 @@ async fn adopt_as_the_readme_says(site: &mut Site) {
     assert!(site.has_table(OLD_TABLE).await);
 
     site.start_replicas().await;
+    site.webhook.wait_for("healthy").await;
+    assert_eq!(site.webhook.take_posts().len(), 1, "the first post");
     let page = site.replicas[0].open_web_ui_in_browser().await;
     assert!(page.contains("<h1>Healthy</h1>"), "{page}");
     site.assert_all_is_well().await;

@@ -37,7 +37,8 @@ pub(crate) enum Status {
     Healthy,
     /// Each message is currently processed once, but something needs attention.
     Warning,
-    /// Inserts fail, messages can be lost or processed twice, or the partitions are used up.
+    /// Inserts fail, messages can be lost or processed twice, the partitions are used up, or the
+    /// service is stuck.
     Failing,
 }
 
@@ -86,6 +87,7 @@ pub(crate) enum ProblemKind {
     Setting,
     ShortenedRetention,
     Stall,
+    StuckTask,
     TestInsert,
     UnfinishedUndo,
     UnknownRetention,
@@ -93,6 +95,7 @@ pub(crate) enum ProblemKind {
     Unmarked,
     Unreadable,
     ChangeTrigger,
+    Webhook,
 }
 
 /// A problem that a health check has found. A cause that affects several inboxes is reported as one

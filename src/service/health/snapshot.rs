@@ -76,11 +76,16 @@ impl Snapshot {
         }
     }
 
-    /// Adds a problem of the service's runs, and updates the status. It replaces the warnings about
-    /// overdue partitions, which it explains.
+    /// Adds a problem of the service's runs. It replaces the warnings about overdue partitions,
+    /// which it explains.
     pub(crate) fn add_scheduler_problem(&mut self, problem: Problem) {
         self.problems
             .retain(|other| other.kind != ProblemKind::OverduePartition);
+        self.add_problem(problem);
+    }
+
+    /// Adds a problem, and updates the status.
+    pub(crate) fn add_problem(&mut self, problem: Problem) {
         // The sort is stable, so the new problem comes first among those of its severity.
         self.problems.insert(0, problem);
         self.problems

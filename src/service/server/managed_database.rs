@@ -5,7 +5,7 @@
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use tokio::{
-    sync::Semaphore,
+    sync::{Semaphore, watch},
     task::JoinSet,
     time::{Instant, timeout, timeout_at},
 };
@@ -22,7 +22,7 @@ use super::{
 use crate::service::{
     config::Config,
     error::{Error, Result},
-    health::{Snapshot, check},
+    health::{Problem, Snapshot, check},
     inbox::QualifiedName,
     postgres::{Audit, Heartbeat},
     run::Context,
@@ -45,6 +45,8 @@ pub(super) struct ManagedDatabase {
     /// Whether the token of the request that has this handle may make changes.
     pub(super) may_change: bool,
     snapshots: Snapshots,
+    /// `None` if no webhook is configured.
+    webhook_problem: Option<watch::Receiver<Option<Problem>>>,
     requests: Arc<Semaphore>,
 }
 
@@ -77,6 +79,7 @@ impl ManagedDatabase {
 
         let scheduler = Scheduler::new(scheduler_context.clone(), config.schedule.cron.clone());
         let runs = scheduler.runs();
+        let webhook_problem = webhook.as_ref().map(|webhook| webhook.problem.clone());
         let (observer, snapshots) = Observer::new(observer_context, config, runs.clone(), webhook);
 
         let database = Self {
@@ -85,6 +88,7 @@ impl ManagedDatabase {
             watchdog,
             may_change: false,
             snapshots,
+            webhook_problem,
             requests: Arc::new(Semaphore::new(MAX_REQUESTS)),
         };
         let workers = Workers {
@@ -110,9 +114,24 @@ impl ManagedDatabase {
     }
 
     /// Returns the latest health check. Right after startup, it waits for the first one.
+    ///
+    /// The problems of this process are added here, and not by the observer, which may be stuck.
+    /// That also keeps them out of the webhook's posts, and out of the history that replicas share.
     pub(super) async fn snapshot(&self) -> Result<Arc<Snapshot>> {
-        let snapshot = self.snapshots.current().await;
-        snapshot.ok_or_else(Error::shutting_down)
+        let stuck_task = self.watchdog.stuck_task_problem();
+        let mut snapshot = if stuck_task.is_some() {
+            self.snapshots.latest()
+        } else {
+            let current = self.snapshots.current().await;
+            current.ok_or_else(Error::shutting_down)?
+        };
+
+        let webhook = self.webhook_problem.as_ref();
+        let failed_post = webhook.and_then(|problem| problem.borrow().clone());
+        for problem in stuck_task.into_iter().chain(failed_post) {
+            Arc::make_mut(&mut snapshot).add_problem(problem);
+        }
+        Ok(snapshot)
     }
 
     /// The context for a command on one inbox, or on all. The history records the reason.

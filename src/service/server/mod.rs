@@ -13,5 +13,6 @@ mod set_up;
 mod watchdog;
 mod web_ui;
 mod webhook;
+mod webhook_receiver;
 
 pub(crate) use self::{serve::serve, set_up::InitMode};

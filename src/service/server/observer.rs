@@ -62,6 +62,11 @@ impl Snapshots {
         snapshot.clone()
     }
 
+    /// Returns the latest snapshot without waiting. It is empty before the first health check.
+    pub(super) fn latest(&self) -> Arc<Snapshot> {
+        self.latest.borrow().clone().unwrap_or_default()
+    }
+
     /// Requests a new health check, and waits until its result is published.
     pub(super) async fn refresh(&self) {
         let (waiter, dropped) = oneshot::channel();
@@ -352,10 +357,10 @@ async fn check_or_reconnect(
     Ok((checker, checked))
 }
 
-/// Waits for the end of the webhook's post in progress. Never returns if there is no such post.
+/// Waits for the end of a post. Never returns if there is no webhook.
 async fn end_of_post(webhook: Option<&Webhook>) {
     match webhook {
-        Some(webhook) if webhook.is_posting() => webhook.wait_for_post().await,
-        Some(_) | None => pending().await,
+        Some(webhook) => webhook.wait_for_post().await,
+        None => pending().await,
     }
 }

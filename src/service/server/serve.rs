@@ -6,7 +6,10 @@ use anyhow::Context as _;
 use tokio::{net::TcpListener, task::JoinSet, time::timeout};
 use tokio_util::sync::CancellationToken;
 
-use super::{InitMode, http, managed_database::ManagedDatabase, scheduler, webhook::Receiver};
+use super::{
+    InitMode, http, managed_database::ManagedDatabase, scheduler, webhook::Webhook,
+    webhook_receiver::Receiver,
+};
 use crate::service::{config::Config, run::Context};
 
 /// How long shutdown waits for tasks. Only statements that scan whole partitions can take longer.
@@ -40,9 +43,11 @@ pub(crate) async fn serve(
     for mut context in contexts {
         context.schedule_interval = Some(schedule_interval);
         context.stop = stop.clone();
+        // One post is enough to test the receiver, however many databases there are.
+        let makes_first_post = databases.is_empty();
         let webhook = receiver
-            .as_ref()
-            .map(|receiver| receiver.new_webhook(config.observer.interval()));
+            .clone()
+            .map(|receiver| Webhook::new(receiver, config.observer.interval(), makes_first_post));
         let (database, workers) = ManagedDatabase::new(context, config, webhook);
         workers.spawn(&mut tasks, init_mode);
         databases.push(database);

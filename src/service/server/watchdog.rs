@@ -1,11 +1,13 @@
 //! Detects that the service has stopped working: a task is stuck, or maintenance is overdue.
 //!
-//! A stuck task fails `/livez`, because a restart fixes it. A database outage does not.
+//! A stuck task fails `/livez`, because a restart fixes it. A database outage does not. A stuck
+//! task also makes the health status `failing`, because the last result can no longer be trusted.
 
 use std::time::Duration;
 
 use chrono::{DateTime, TimeDelta, Utc};
 
+use crate::clock;
 use crate::service::{
     config::Cron,
     error::Error,
@@ -26,15 +28,20 @@ pub(super) struct Watchdog {
 }
 
 impl Watchdog {
-    /// Returns the name of a task that has had no heartbeat for too long.
-    pub(super) fn stuck_task(&self) -> Option<&'static str> {
-        if self.scheduler.age() > STUCK_AFTER {
-            Some("maintenance scheduler")
-        } else if self.observer.age() > STUCK_AFTER {
-            Some("health check")
-        } else {
-            None
-        }
+    /// Reports a task that has had no heartbeat for too long.
+    pub(super) fn stuck_task_problem(&self) -> Option<Problem> {
+        let (task, age) = [
+            ("maintenance scheduler", self.scheduler.age()),
+            ("health check", self.observer.age()),
+        ]
+        .into_iter()
+        .find(|(_, age)| *age > STUCK_AFTER)?;
+
+        let mut problem = Problem::failing(ProblemKind::StuckTask, format!("The {task} is stuck"))
+            .detail("Maintenance may have stopped, and the health status may be out of date.")
+            .remedy("Check that the program that reads inboxd's log works, and restart inboxd.");
+        problem.since = clock::now() - age;
+        Some(problem)
     }
 }
 

@@ -6,29 +6,27 @@
 
 use std::{sync::Arc, time::Duration};
 
-use backon::{ExponentialBuilder, Retryable};
-use secrecy::{ExposeSecret, SecretString};
 use serde_json::{Value, json};
-use sha2::{Digest, Sha256};
 use tokio::{
-    sync::{Mutex, OwnedMutexGuard},
+    sync::{Mutex, Notify, OwnedMutexGuard, watch},
     time::{Instant, timeout},
 };
 use tracing::Instrument;
 
+use super::webhook_receiver::{Failure, Receiver};
+use crate::clock;
 use crate::service::{
     error::Result,
     format,
-    health::{Snapshot, Status},
+    health::{Problem, ProblemKind, Snapshot, Status},
     postgres::{Database, Session, Store, store::webhooks, webhook_lock::WebhookLock},
 };
 
 /// Keeps database queries short, so that they do not delay the next health check.
 const DATABASE_TIMEOUT: Duration = Duration::from_secs(2);
-const POST_TIMEOUT: Duration = Duration::from_secs(10);
-const RETRIES: ExponentialBuilder = ExponentialBuilder::new()
-    .with_min_delay(Duration::from_secs(2))
-    .with_max_times(4);
+
+/// While posts fail, the current status is posted this often.
+const REPEAT_AFTER: Duration = Duration::from_secs(60);
 
 /// The lock's holder loses it if its next health check is this late. A working process can be late
 /// by about ten seconds, while it waits for a maintenance run or for a new connection.
@@ -37,85 +35,70 @@ const LOCK_EXPIRES_AFTER: Duration = Duration::from_secs(40);
 /// After an outage of this length, a process no longer assumes that the lock's holder is alive.
 const LASTING_OUTAGE: Duration = Duration::from_secs(60);
 
-/// The receiver of the posts. All databases share it.
-#[derive(Clone)]
-pub(super) struct Receiver {
-    url: SecretString,
-    client: reqwest::Client,
-}
-
 /// The posts about one database.
 pub(super) struct Webhook {
     lock: WebhookLock,
     check_interval: Duration,
     /// A post in progress holds this mutex.
     log: Arc<Mutex<PostLog>>,
+    post_ended: Arc<Notify>,
+    /// The warning that the last post has failed.
+    pub(super) problem: watch::Receiver<Option<Problem>>,
 }
 
 /// The last post, and whether this process is the one that posts. Both are kept during a database
 /// outage, so the same process posts the outage and its end.
 struct PostLog {
     receiver: Receiver,
+    makes_first_post: bool,
     is_responsible: bool,
     /// When the database last said who is responsible.
     synchronized_at: Instant,
-    /// The health status of the last post.
-    posted: String,
+    /// The health status of the last post. `None` if the receiver is still owed its first post.
+    posted: Option<String>,
     /// True if this process has sent a post that is not yet recorded in the database.
     is_unsaved: bool,
-}
-
-impl Receiver {
-    pub(super) fn new(url: SecretString) -> reqwest::Result<Self> {
-        // Ignore the error: it only means that a TLS crypto provider is already installed.
-        let _ = rustls::crypto::ring::default_provider().install_default();
-        let client = reqwest::Client::builder().timeout(POST_TIMEOUT).build()?;
-        Ok(Self { url, client })
-    }
-
-    /// Creates the state of the posts about one database.
-    pub(super) fn new_webhook(&self, check_interval: Duration) -> Webhook {
-        let log = PostLog {
-            receiver: self.clone(),
-            // Until the lock can be tried, this process posts. So an outage at startup is reported.
-            is_responsible: true,
-            synchronized_at: Instant::now(),
-            // Assume that "healthy" was posted, so that a first start without problems is silent.
-            posted: Status::Healthy.to_string(),
-            is_unsaved: false,
-        };
-        Webhook {
-            lock: WebhookLock {
-                receiver_id: self.id(),
-                idle_timeout: check_interval + LOCK_EXPIRES_AFTER,
-            },
-            check_interval,
-            log: Arc::new(Mutex::new(log)),
-        }
-    }
-
-    /// Identifies this receiver in the database without revealing its URL, which is a secret.
-    fn id(&self) -> i32 {
-        let hash = Sha256::digest(self.url.expose_secret());
-        // The shift clears the sign bit.
-        i32::from_be_bytes([hash[0] >> 1, hash[1], hash[2], hash[3]])
-    }
-
-    async fn post_with_retries(&self, body: &Value) -> reqwest::Result<()> {
-        let post = || self.post(body);
-        post.retry(RETRIES).await
-    }
-
-    async fn post(&self, body: &Value) -> reqwest::Result<()> {
-        let request = self.client.post(self.url.expose_secret()).json(body);
-        request.send().await?.error_for_status()?;
-        Ok(())
-    }
+    /// When the last post failed. `None` if it was delivered.
+    failed_at: Option<Instant>,
+    problem: watch::Sender<Option<Problem>>,
 }
 
 impl Webhook {
-    /// Posts the result of a health check in the background, if it differs from the last post. If
-    /// the post fails, or another is in progress, a later health check tries again.
+    /// With `makes_first_post`, a receiver that is new to the database gets a post even if all is
+    /// well. A wrong URL then shows at the installation, and not during the first incident.
+    pub(super) fn new(
+        receiver: Receiver,
+        check_interval: Duration,
+        makes_first_post: bool,
+    ) -> Self {
+        let lock = WebhookLock {
+            receiver_id: receiver.id(),
+            idle_timeout: check_interval + LOCK_EXPIRES_AFTER,
+        };
+        let (problem_sender, problem) = watch::channel(None);
+        let log = PostLog {
+            receiver,
+            makes_first_post,
+            // Until the lock can be tried, this process posts. So an outage at startup is reported.
+            is_responsible: true,
+            synchronized_at: Instant::now(),
+            // Assume this until the last post can be read, so that a restart is silent.
+            posted: Some(Status::Healthy.to_string()),
+            is_unsaved: false,
+            failed_at: None,
+            problem: problem_sender,
+        };
+        Self {
+            lock,
+            check_interval,
+            log: Arc::new(Mutex::new(log)),
+            post_ended: Arc::default(),
+            problem,
+        }
+    }
+
+    /// Posts the result of a health check in the background, if a post is due. If another post is
+    /// in progress, a later health check tries again.
     pub(super) async fn update(
         &self,
         database: &Database,
@@ -128,7 +111,7 @@ impl Webhook {
         let status = status_text(snapshot);
 
         // The process that has posted an outage posts its end, before another one can take over.
-        let must_follow_up = log.is_unsaved && log.posted != status;
+        let must_follow_up = log.is_unsaved && !log.has_posted(&status);
         if !must_follow_up && let Some(session) = session {
             // Errors are ignored, because the health check reports them.
             let _ = timeout(DATABASE_TIMEOUT, log.synchronize(session, self.lock)).await;
@@ -136,12 +119,17 @@ impl Webhook {
         if log.synchronized_at.elapsed() >= self.check_interval + LASTING_OUTAGE {
             log.is_responsible = true;
         }
-        if !log.is_responsible || log.posted == status {
+        if !log.is_post_due(&status) {
             return;
         }
 
         let body = post_body(database, snapshot);
-        tokio::spawn(post_and_remember(log, body, status).in_current_span());
+        let post_ended = Arc::clone(&self.post_ended);
+        let post = async move {
+            post_and_remember(log, body, status).await;
+            post_ended.notify_one();
+        };
+        tokio::spawn(post.in_current_span());
     }
 
     /// Moves the webhook's lock to the health check's new session, if this process has the lock.
@@ -149,17 +137,33 @@ impl Webhook {
         self.lock.hand_over(old, new).await
     }
 
-    pub(super) fn is_posting(&self) -> bool {
-        self.log.try_lock().is_err()
-    }
-
-    /// Waits for the end of the post in progress, after which the next update saves it.
+    /// Returns once for each post that has ended, after which the next update saves it.
     pub(super) async fn wait_for_post(&self) {
-        let _log = self.log.lock().await;
+        self.post_ended.notified().await;
     }
 }
 
 impl PostLog {
+    fn has_posted(&self, status: &str) -> bool {
+        self.posted.as_deref() == Some(status)
+    }
+
+    /// Decides whether to post this status now:
+    ///
+    /// 1. Nothing is posted while the receiver asks to wait.
+    /// 2. After a failure, a post is due once a minute, whatever the status is and whichever
+    ///    process is responsible. Only a delivered post can end this process's warning.
+    /// 3. Otherwise the responsible process posts a status that differs from the last post.
+    fn is_post_due(&self, status: &str) -> bool {
+        if self.receiver.is_busy() {
+            return false;
+        }
+        match self.failed_at {
+            Some(failed_at) => failed_at.elapsed() >= REPEAT_AFTER,
+            None => self.is_responsible && !self.has_posted(status),
+        }
+    }
+
     /// Tries to become the process that posts. Saves this process's last post if it is unsaved, and
     /// otherwise loads the last post, which another process may have sent.
     async fn synchronize(&mut self, session: &mut Session, lock: WebhookLock) -> Result<()> {
@@ -167,19 +171,40 @@ impl PostLog {
         let has_lock = lock.try_acquire(session).await?;
 
         let mut store = Store::open(session).await?;
-        if self.is_unsaved {
-            store
-                .write(vec![webhooks::save_sql(id, &self.posted)])
-                .await?;
+        if self.is_unsaved
+            && let Some(posted) = &self.posted
+        {
+            store.write(vec![webhooks::save_sql(id, posted)]).await?;
             self.is_unsaved = false;
         } else if let Some(posted) = store.posted_status(id).await? {
-            self.posted = posted;
+            self.posted = Some(posted);
+        } else if self.makes_first_post {
+            self.posted = None;
         }
 
         // This comes last: a process that took over without the last post could repeat it.
         self.is_responsible = has_lock;
         self.synchronized_at = Instant::now();
         Ok(())
+    }
+
+    fn note_delivery(&mut self, status: String) {
+        self.posted = Some(status);
+        self.is_unsaved = true;
+        self.problem.send_replace(None);
+        if self.failed_at.take().is_some() {
+            tracing::info!("the webhook works again");
+        }
+    }
+
+    fn note_failure(&mut self, failure: &Failure) {
+        let mut problem = failed_post_problem(failure);
+        if let Some(earlier) = &*self.problem.borrow() {
+            problem.since = earlier.since;
+        }
+        self.problem.send_replace(Some(problem));
+        self.failed_at = Some(Instant::now());
+        tracing::warn!(error = %failure, "could not post to the webhook");
     }
 }
 
@@ -218,16 +243,29 @@ fn chat_text(database: &Database, snapshot: &Snapshot) -> String {
     lines.join("\n")
 }
 
-/// Posts the body, and remembers its health status if the post succeeds. A failure is only logged:
-/// the health status still differs, so a later health check posts again.
+fn failed_post_problem(failure: &Failure) -> Problem {
+    let summary = format!("Posts to the webhook fail: {failure}");
+    let mut problem = Problem::warning(ProblemKind::Webhook, summary)
+        .detail(
+            "Alarms from this instance of inboxd do not arrive. It tries again about once a \
+             minute, unless the receiver asks for a longer wait.",
+        )
+        .remedy(
+            "Check that this host can reach the receiver, and that the receiver accepts JSON in \
+             Slack's format. If the URL was revoked or is redirected, correct the setting \
+             webhook.url and restart inboxd.",
+        );
+    problem.since = clock::now();
+    problem
+}
+
 async fn post_and_remember(mut log: OwnedMutexGuard<PostLog>, body: Value, status: String) {
-    match log.receiver.post_with_retries(&body).await {
-        Ok(()) => {
-            log.posted = status;
-            log.is_unsaved = true;
-        }
-        Err(error) => {
-            tracing::warn!(error = %error.without_url(), "could not post to the webhook");
-        }
+    let result = match log.failed_at {
+        Some(_) => log.receiver.post(&body).await,
+        None => log.receiver.post_with_retries(&body).await,
+    };
+    match result {
+        Ok(()) => log.note_delivery(status),
+        Err(failure) => log.note_failure(&failure),
     }
 }

@@ -11,3 +11,4 @@ mod stalls;
 mod status;
 mod test_inserts;
 pub(crate) mod webhook;
+mod webhook_failures;

@@ -1,4 +1,4 @@
-//! The webhook gets each change of the health status once.
+//! The webhook gets a first post, and then each change of the health status once.
 
 use std::time::Duration;
 
@@ -89,6 +89,7 @@ async fn two_replicas_post_each_change_once_also_an_outage_of_the_database() {
             "select from pg_stat_activity where usename = 'app' and query ~ 'd.webhooks' offset 1",
         )
         .await;
+    receiver.expect("healthy", &services).await;
 
     scenario.app.execute(BREAK).await;
     let text = receiver.expect("failing", &services).await["text"].to_string();
@@ -197,6 +198,7 @@ async fn while_both_replicas_work() {
         serve_by_default(&scenario, &receiver, scenario.server.port).await,
         serve_by_default(&scenario, &receiver, scenario.server.port).await,
     ];
+    receiver.expect("healthy", &services).await;
     tokio::time::sleep(Duration::from_secs(66)).await;
 
     scenario.server.stop();

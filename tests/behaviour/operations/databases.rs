@@ -66,7 +66,8 @@ async fn the_service_starts_without_a_database_and_its_api_and_webhook_name_it()
     shards.servers[1].stop();
     let program = shards.inboxd(&["serve", "--init"], &receiver.config);
     let service = program.start();
-    let message = receiver.expect("failing", &[]).await;
+    // The first post, which is about the other database, may come before this one.
+    let message = receiver.wait_for("failing").await;
     assert_eq!(message["database"], "shard_001");
     assert!(
         message["text"]

@@ -88,6 +88,7 @@ async fn a_run_that_cannot_connect_is_logged_and_reported_at_once() {
     let started = site.scenario.server.clock.now();
     let service = site.with_file(&["serve"], &receiver.config).start();
     service.status_after("/last_run/started_at", started).await;
+    receiver.expect("healthy", &[]).await;
 
     // The health check keeps its connection, and sees nothing wrong.
     site.set_password("second-secret").await;

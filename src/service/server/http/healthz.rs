@@ -31,8 +31,8 @@ pub(super) async fn liveness(
     Extension(databases): Extension<Databases>,
 ) -> ApiResult<&'static str> {
     for database in databases.iter() {
-        if let Some(task) = database.watchdog.stuck_task() {
-            let detail = format!("The {task} is stuck: restart inboxd");
+        if let Some(problem) = database.watchdog.stuck_task_problem() {
+            let detail = format!("{}: restart inboxd", problem.title);
             return Err(ApiError::unavailable(detail));
         }
     }
@@ -112,4 +112,47 @@ pub(super) async fn metrics(
 ) -> ApiResult<impl IntoResponse> {
     let text = metrics::render(&snapshots(&databases).await?);
     Ok(([(header::CONTENT_TYPE, PROMETHEUS_TEXT)], text))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use super::*;
+    use crate::service::{
+        config::Config,
+        postgres::{ConnectionString, Database},
+        run::Context,
+        server::managed_database::ManagedDatabase,
+    };
+
+    #[tokio::test(start_paused = true)]
+    async fn healthz_fails_whenever_livez_does() {
+        const URL: &str = "postgres://?host=/nowhere";
+        let variables = [("DATABASE_URL".into(), URL.into())].into();
+        let config = Config::load(None, variables, Default::default(), None).unwrap();
+        let database = Database::new(None, ConnectionString::parse(URL, |_| None).unwrap());
+        let context = Context::new(database, Default::default(), Default::default());
+        // The workers are never started, so their heartbeats stop at once.
+        let (database, _workers) = ManagedDatabase::new(context, &config, None);
+        let databases = Extension(Databases::from([database.clone()]));
+
+        let watchdog = &database.watchdog;
+        for (working, expected) in [
+            (&watchdog.scheduler, "The health check is stuck"),
+            (&watchdog.observer, "The maintenance scheduler is stuck"),
+        ] {
+            tokio::time::advance(Duration::from_secs(121)).await;
+            working.beat();
+            assert!(liveness(databases.clone()).await.is_err());
+
+            let fail_on = FailOn::Failing;
+            let response = health(databases.clone(), Query(HealthQuery { fail_on }));
+            let Ok((code, Json(body))) = response.await else {
+                panic!("the response has no health status");
+            };
+            assert_eq!(code, StatusCode::SERVICE_UNAVAILABLE);
+            assert_eq!(body.problems, [expected]);
+        }
+    }
 }
