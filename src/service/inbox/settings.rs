@@ -9,8 +9,10 @@ use utoipa::ToSchema;
 use super::{Identifier, InvalidSetting, OnExpiry, PartitionBy, Policy, QualifiedName};
 use crate::service::{duration, parse};
 
+// `serde(default)` on the whole struct would put `default: null` into the OpenAPI document, from
+// which generators of clients conclude that every field is required.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Deserialize, clap::Args, ToSchema)]
-#[serde(default, deny_unknown_fields)]
+#[serde(deny_unknown_fields)]
 #[command(next_help_heading = "Policy (stored in the database; omitted settings are unchanged)")]
 pub(crate) struct Settings {
     /// The inbox. Without it, the settings apply to all inboxes.
@@ -21,19 +23,19 @@ pub(crate) struct Settings {
     /// The retention period: the minimum time for which a message is remembered. The default for a
     /// new inbox is 7d.
     #[arg(long, value_name = "DURATION", value_parser = duration::parse)]
-    #[serde(with = "duration")]
+    #[serde(default, with = "duration")]
     #[schema(value_type = Option<String>, example = "30d")]
     pub(crate) retention: Option<Duration>,
 
     /// The number of daily partitions to create in advance. The default for a new inbox is 7.
     #[arg(long, value_name = "DAYS")]
-    #[serde(deserialize_with = "parse::days")]
+    #[serde(default, deserialize_with = "parse::days")]
     pub(crate) ahead: Option<u16>,
 
     /// How long an expired partition is kept before it is removed, in case the retention period was
     /// set too short. The default for a new inbox is 24h.
     #[arg(long, value_name = "DURATION", value_parser = duration::parse)]
-    #[serde(with = "duration")]
+    #[serde(default, with = "duration")]
     #[schema(value_type = Option<String>, example = "24h")]
     pub(crate) removal_delay: Option<Duration>,
 
@@ -43,7 +45,7 @@ pub(crate) struct Settings {
 
     /// The database roles that may insert into the inbox, separated by commas.
     #[arg(long, value_name = "ROLES", value_delimiter = ',')]
-    #[serde(deserialize_with = "parse::names")]
+    #[serde(default, deserialize_with = "parse::names")]
     pub(crate) consumer_roles: Option<Vec<String>>,
 
     /// The column by which the table is partitioned. Applies only to a new inbox.

@@ -37,6 +37,23 @@ async fn put(service: &Service, path: &str, body: Value, status: u16) {
 }
 
 #[tokio::test]
+async fn the_probes_answer_options_like_get_and_are_never_cached() {
+    let (database, service) = serve_new_inbox("observer.interval = '200ms'").await;
+    for (status, healthz) in [("healthy", 200), ("failing", 503)] {
+        service.wait_for_status(status).await;
+        for (path, code) in [("/livez", 200), ("/readyz", 200), ("/healthz", healthz)] {
+            for method in ["GET", "HEAD", "OPTIONS"] {
+                let response = call(&service, method, path, code).await;
+                assert_eq!(response.headers()["cache-control"], "no-store");
+            }
+        }
+        database.execute("drop table if exists inbox").await;
+    }
+    let refusal = json(call(&service, "POST", "/healthz", 405).await).await;
+    assert_eq!(refusal["type"], "urn:inboxd:method-not-allowed");
+}
+
+#[tokio::test]
 async fn a_partition_on_hold_is_shown_at_once_and_until_its_release() {
     let (database, service) = serve_new_inbox("").await;
     let day: String = database

@@ -5,10 +5,10 @@ use std::{sync::Arc, time::Duration};
 use axum::{
     Extension, Json, Router,
     extract::DefaultBodyLimit,
-    http::StatusCode,
+    http::{StatusCode, header},
     middleware,
     response::{IntoResponse, Redirect, Response},
-    routing::get,
+    routing::{get, options},
 };
 use tokio_util::sync::CancellationToken;
 use tower_http::{
@@ -89,6 +89,17 @@ fn probe_routes() -> OpenApiRouter {
         .routes(routes!(healthz::metrics))
 }
 
+/// Serves the probes. They also answer `OPTIONS`, which HAProxy's checks send by default, and no
+/// cache may answer in their place.
+fn probe_router() -> Router {
+    let no_store = async |response: Response| ([(header::CACHE_CONTROL, "no-store")], response);
+    Router::from(probe_routes())
+        .route("/livez", options(healthz::liveness))
+        .route("/readyz", options(healthz::readiness))
+        .route("/healthz", options(healthz::health))
+        .layer(middleware::map_response(no_store))
+}
+
 /// The web pages of one database.
 fn web_ui_routes() -> Router {
     Router::new()
@@ -153,7 +164,7 @@ fn with_access_control(
     // A layer applies only to the routes that were added before it.
     protected
         .layer(access_control)
-        .merge(probe_routes())
+        .merge(probe_router())
         .route("/page.css", get(views::style))
         .route("/page.js", get(views::script))
         .route("/openapi.json", get(async || document))

@@ -137,3 +137,18 @@ async fn the_schemas_name_every_field_of_real_responses() {
         document.assert_describes(schema, &get(&service, request).await);
     }
 }
+
+/// openapi-typescript makes a field required if it has a default.
+#[tokio::test]
+async fn an_optional_field_has_no_default() {
+    let (_database, service) = serve_new_inbox("").await;
+    let document = get(&service, "/openapi.json").await;
+    let schemas = &document["components"]["schemas"];
+
+    assert_eq!(entries(&schemas["Settings"]["properties"]).count(), 6);
+    assert_eq!(schemas["Settings"].get("required"), None);
+    for (name, schema) in entries(schemas) {
+        let has_default = schema.to_string().contains(r#""default":"#);
+        assert!(!has_default, "{name}: {schema}");
+    }
+}
