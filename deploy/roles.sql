@@ -3,9 +3,18 @@
 -- `inboxd init`.
 
 -- The service. It owns the inboxes. Set its password in psql with: \password inboxd
--- To adopt a table of another role, make it a member of that role: grant orders to inboxd;
 create role inboxd login;
 grant usage, create on schema public to inboxd;
+
+-- To adopt a table of another role, such as orders, make inboxd a member of that role:
+--   grant orders to inboxd;
+-- To adopt a table of your own, hand it over instead, because PostgreSQL 16 and later do not let
+-- inboxd become a member of the role that has created it. You keep all rights to the table:
+--   grant inboxd to current_user;
+--   alter table inbox owner to inboxd;
+
+-- Without this, a table that this role creates would land in the control schema of the same name.
+alter role inboxd set search_path = public;
 
 -- Lets inboxd create the schemas inboxd and inboxd_partitions if they are missing.
 do $$ begin execute format('grant create on database %I to inboxd', current_database()); end $$;

@@ -19,7 +19,16 @@ setting as materialized (
 )
 select parent.oid::bigint as parent, json_build_object(
   'name', rolname,
-  'can_log_in', rolcanlogin and rolconnlimit <> 0 and (rolvaliduntil > now()) is not false,
+  'login_obstacles', array_remove(array[
+    case when not role.rolcanlogin then 'no_login' end,
+    case when role.rolconnlimit = 0 then 'no_connections' end,
+    case when role.rolvaliduntil <= now() then 'expired_password' end
+  ], null),
+  'inheritance', case
+    when current_setting('server_version_num')::int >= 160000 then 'per_grant'
+    when role.rolinherit then 'on'
+    else 'off'
+  end,
   'may_connect', has_database_privilege(role.oid, current_database(), 'connect') is not false,
   'may_use_schema', has_schema_privilege(role.oid, parent.relnamespace, 'usage') is not false,
   'may_insert', has_table_privilege(role.oid, parent.oid, 'insert') is not false or (

@@ -307,10 +307,10 @@ facts as (
         and has_table_privilege(parent.relowner, oid, 'insert')
     ) as owner_may_use_control_schema,
     current_database() as database,
-    (
-      select not datallowconn or datconnlimit = 0
-      from pg_database where datname = current_database()
-    ) as is_database_closed,
+    (select not datallowconn from pg_database where datname = current_database())
+      as is_database_closed,
+    (select datconnlimit = 0 from pg_database where datname = current_database())
+      as is_connection_limit_zero,
     (select attname from pg_attribute where attrelid = oid and attnum = range_column)
       as range_column,
     policy_comment,

@@ -620,7 +620,8 @@ fn row(partition: &Relation) -> PartitionRow {
 fn roles() -> Vec<RoleFacts> {
     let owner = RoleFacts {
         name: id("owner"),
-        can_log_in: true,
+        login_obstacles: Vec::new(),
+        inheritance: Inheritance::On,
         may_connect: true,
         may_use_schema: true,
         may_insert: true,
@@ -633,7 +634,7 @@ fn roles() -> Vec<RoleFacts> {
     };
     let consumers = RoleFacts {
         name: id("consumers"),
-        can_log_in: false,
+        login_obstacles: vec![LoginObstacle::NoLogin],
         ..owner.clone()
     };
     let billing = RoleFacts {

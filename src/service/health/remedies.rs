@@ -68,7 +68,7 @@ fn severity_and_kind(defect: &Defect) -> (Status, Kind) {
         Defect::DefaultPartition(_) => (Warning, Kind::DefaultPartition),
         Defect::OtherOwner { .. } => (Failing, Kind::OtherOwner),
         Defect::NoAccess(_) => (Failing, Kind::Access),
-        Defect::ClosedDatabase(_) => (Failing, Kind::ClosedDatabase),
+        Defect::ClosedDatabase { .. } => (Failing, Kind::ClosedDatabase),
         Defect::HarmfulSetting(_) => (Failing, Kind::Setting),
     }
 }
@@ -173,7 +173,7 @@ fn consequence(defect: &Defect) -> String {
             "Inserts fail. If the role belongs to a consumer that no longer exists, remove the \
              role from the setting consumer_roles."
         }
-        Defect::ClosedDatabase(_) => "Consumers cannot connect.",
+        Defect::ClosedDatabase { .. } => "Consumers cannot connect.",
         Defect::HarmfulSetting(setting) => &format!(
             "New sessions start with the setting {} = {}.",
             setting.name, setting.value
@@ -272,7 +272,7 @@ fn advice(defect: &Defect, inbox: &QualifiedName, inboxd: &Command) -> Option<St
         | Defect::UnmarkedPartitions(_)
         | Defect::UnloggedPartitions(_)
         | Defect::OtherOwner { .. }
-        | Defect::ClosedDatabase(_) => return None,
+        | Defect::ClosedDatabase { .. } => return None,
     };
     Some(advice)
 }

@@ -3,7 +3,10 @@
 
 #![deny(clippy::wildcard_enum_match_arm)]
 
-use super::{Identifier, Key, PartitionBy, QualifiedName, SessionSetting, TableObject};
+use super::{
+    Identifier, Inheritance, Key, LoginObstacle, PartitionBy, QualifiedName, SessionSetting,
+    TableObject,
+};
 
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum Defect {
@@ -82,7 +85,11 @@ pub(crate) enum Defect {
     #[error("a role has lost access that is required for inserts")]
     NoAccess(Vec<(Identifier, MissingAccess)>),
     #[error("the database does not accept connections")]
-    ClosedDatabase(Identifier),
+    ClosedDatabase {
+        name: Identifier,
+        is_disallowed: bool,
+        is_limit_zero: bool,
+    },
     #[error("a role or database setting makes inserts fail")]
     HarmfulSetting(SessionSetting),
 }
@@ -124,7 +131,7 @@ impl Defect {
             | Self::DefaultPartition(_)
             | Self::OtherOwner { .. }
             | Self::NoAccess(_)
-            | Self::ClosedDatabase(_)
+            | Self::ClosedDatabase { .. }
             | Self::HarmfulSetting(_) => false,
         }
     }
@@ -180,11 +187,12 @@ impl GuardDefect {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum MissingAccess {
     Existence,
-    Login,
-    Membership(Identifier),
+    Login(LoginObstacle),
+    Membership(Identifier, Inheritance),
     Connect(Identifier),
     Usage(Identifier),
-    InsertAndSelect,
+    Insert,
+    Select,
     Sequence(QualifiedName),
     OwnersPrivileges,
     InsertPolicy,

@@ -30,9 +30,9 @@ pub(crate) use self::{
     doubled::Doubled,
     expiry::{Expiry, GracePeriod, RemovalRules},
     facts::{
-        Attachment, Citus, Column, DAY_COLUMN, Descendant, Function, Index, OwnObjects, Owner,
-        Parent, Publication, Relation, ReplicaIdentity, RoleFacts, SessionSetting, TableObject,
-        Trigger,
+        Attachment, Citus, Column, DAY_COLUMN, Descendant, Function, Index, Inheritance,
+        LoginObstacle, OwnObjects, Owner, Parent, Publication, Relation, ReplicaIdentity,
+        RoleFacts, SessionSetting, TableObject, Trigger,
     },
     filter::{Filter, FilterPlanner, FilterProgress, NextFilter, PendingSegment, Segment},
     guard_state::{BYPASSED, GuardState, OpenDays},

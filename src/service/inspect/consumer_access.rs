@@ -22,7 +22,7 @@ pub(super) fn choose_logins(
     let mut logins = BTreeMap::new();
     for group in &stored.policy.consumer_roles {
         let working: Vec<_> = members(table, group)
-            .filter(|role| role.can_log_in && role.may_connect)
+            .filter(|role| role.can_log_in() && role.may_connect)
             .map(|role| &role.name)
             .collect();
 
@@ -81,8 +81,11 @@ fn missing_for_group(table: &Parent, group: &RoleFacts) -> Vec<MissingAccess> {
     if !group.may_use_schema {
         missing.push(MissingAccess::Usage(Identifier(table.name.schema.clone())));
     }
-    if !group.may_insert || !group.may_select {
-        missing.push(MissingAccess::InsertAndSelect);
+    if !group.may_insert {
+        missing.push(MissingAccess::Insert);
+    }
+    if !group.may_select {
+        missing.push(MissingAccess::Select);
     }
 
     if !members(table, &group.name).any(RoleFacts::may_pass_row_security) {
@@ -111,14 +114,14 @@ fn missing_for_login(table: &Parent, login: &Identifier, group: &Identifier) -> 
     };
 
     let mut missing = Vec::new();
-    if !role.can_log_in {
-        missing.push(MissingAccess::Login);
+    for obstacle in &role.login_obstacles {
+        missing.push(MissingAccess::Login(*obstacle));
     }
     if !role.may_connect {
         missing.push(MissingAccess::Connect(table.database.clone()));
     }
     if !role.is_in(group) {
-        missing.push(MissingAccess::Membership(group.clone()));
+        missing.push(MissingAccess::Membership(group.clone(), role.inheritance));
     }
     missing
 }
@@ -147,7 +150,7 @@ pub(super) fn harmful_settings<'a>(
 /// Whether consumers can log in as this role and insert. `groups` has the consumer roles. Without
 /// any, every role that may insert counts as a consumer.
 fn is_consumer_login(role: &RoleFacts, groups: &[Identifier], table: &Parent) -> bool {
-    if !role.can_log_in || !role.may_insert {
+    if !role.can_log_in() || !role.may_insert {
         return false;
     }
     if groups.is_empty() {
@@ -216,7 +219,10 @@ mod tests {
     use serde_json::json;
 
     use super::{MissingAccess::*, *};
-    use crate::service::fixtures::*;
+    use crate::service::{
+        fixtures::*,
+        inbox::{Inheritance, LoginObstacle},
+    };
 
     fn missing_access(facts: &Facts) -> Vec<(Identifier, MissingAccess)> {
         missing(&facts.table, &facts.inbox().stored)
@@ -240,6 +246,10 @@ mod tests {
             ..facts.role("billing").clone()
         };
         facts.table.roles.insert(0, member);
+    }
+
+    fn forbid_login(facts: &mut Facts) {
+        facts.role("billing").login_obstacles = vec![LoginObstacle::NoLogin];
     }
 
     fn add_setting(facts: &mut Facts, role: &str, name: &str, value: &str) {
@@ -268,8 +278,8 @@ mod tests {
             facts.role("consumers").name = id("renamed") => [(id("consumers"), Existence)];
             facts.role("consumers").may_use_schema = false
                 => [(id("consumers"), Usage(id("public")))];
-            facts.role("consumers").may_insert = false => [(id("consumers"), InsertAndSelect)];
-            facts.role("consumers").may_select = false => [(id("consumers"), InsertAndSelect)];
+            facts.role("consumers").may_insert = false => [(id("consumers"), Insert)];
+            facts.role("consumers").may_select = false => [(id("consumers"), Select)];
             facts.role("consumers").closed_sequences.push(name("ids")) => [];
             {
                 facts.role("consumers").closed_sequences.push(name("ids"));
@@ -278,9 +288,10 @@ mod tests {
 
             facts.table.roles.retain(|role| role.name != id("billing"))
                 => [(id("billing"), Existence)];
-            facts.role("billing").can_log_in = false => [(id("billing"), Login)];
+            forbid_login(&mut facts) => [(id("billing"), Login(LoginObstacle::NoLogin))];
             facts.role("billing").may_connect = false => [(id("billing"), Connect(id("shop")))];
-            facts.role("billing").groups.clear() => [(id("billing"), Membership(id("consumers")))];
+            facts.role("billing").groups.clear()
+                => [(id("billing"), Membership(id("consumers"), Inheritance::On))];
         }
     }
 
@@ -320,13 +331,13 @@ mod tests {
             check brief(facts.inbox().stored.logins.values());
 
             add_member(&mut facts, "mail") => "billing";
-            facts.role("billing").can_log_in = false => "billing";
-            { add_member(&mut facts, "mail"); facts.role("billing").can_log_in = false } => "mail";
+            forbid_login(&mut facts) => "billing";
+            { add_member(&mut facts, "mail"); forbid_login(&mut facts) } => "mail";
             { add_member(&mut facts, "mail"); facts.role("billing").may_connect = false } => "mail";
             facts.change_policy(|stored| stored.logins.clear()) => "billing";
             {
                 facts.change_policy(|stored| stored.logins.clear());
-                facts.role("billing").can_log_in = false;
+                forbid_login(&mut facts);
             } => "";
         }
     }

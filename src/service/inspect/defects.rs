@@ -320,8 +320,12 @@ fn access_defects(table: &Parent, stored: &StoredPolicy) -> Vec<Defect> {
     if !missing.is_empty() {
         defects.push(Defect::NoAccess(missing));
     }
-    if table.is_database_closed {
-        defects.push(Defect::ClosedDatabase(table.database.clone()));
+    if table.is_database_closed || table.is_connection_limit_zero {
+        defects.push(Defect::ClosedDatabase {
+            name: table.database.clone(),
+            is_disallowed: table.is_database_closed,
+            is_limit_zero: table.is_connection_limit_zero,
+        });
     }
 
     for setting in consumer_access::harmful_settings(table, stored) {
@@ -575,7 +579,8 @@ mod tests {
             facts.table.rules.push(id("skip")) => [Rules(on_parent("skip"))];
             facts.table.exhausted_sequences.push(name("ids"))
                 => [ExhaustedSequences(vec![name("ids")])];
-            facts.table.is_database_closed = true => [ClosedDatabase(id("shop"))];
+            facts.table.is_database_closed = true
+                => [ClosedDatabase { name: id("shop"), is_disallowed: true, is_limit_zero: false }];
             facts.table.policy_comment = Some("Managed by inboxd: {".into()) => [UnreadablePolicy];
             facts.trigger("inboxd_delete").is_enabled = false => [MissingCtidCheck];
             facts.function("check_ctid").checksum.clear() => [MissingCtidCheck];
@@ -608,7 +613,7 @@ mod tests {
             given facts = Facts::guarded().with(|facts| facts.role("consumers").may_insert = false);
             check facts.defects();
 
-            unchanged() => [NoAccess(vec![(id("consumers"), MissingAccess::InsertAndSelect)])];
+            unchanged() => [NoAccess(vec![(id("consumers"), MissingAccess::Insert)])];
             facts.partition(20).owner = id("admin")
                 => [owned_by_another(partitions(&[20]), Vec::new())];
             facts.function("guard").owner = id("admin")

@@ -1,11 +1,13 @@
 //! The SQL that health reports suggest to an operator as a fix. inboxd never executes it.
+//!
+//! A statement changes only what is wrong, because the operator has chosen everything else.
 
 use std::collections::BTreeSet;
 
 use super::{Sql, ddl::comments, key_sql, sql};
 use crate::service::inbox::{
-    Column, Defect, Identifier, Inbox, Key, MissingAccess, Partition, QualifiedName,
-    SessionSetting, Stage, marker,
+    Column, Defect, Identifier, Inbox, Inheritance, Key, LoginObstacle, MissingAccess, Partition,
+    QualifiedName, SessionSetting, Stage, marker,
 };
 
 /// Returns the statements that fix a defect. Empty if a run repairs it, or if SQL cannot.
@@ -39,10 +41,19 @@ pub(crate) fn cure(defect: &Defect, inbox: &QualifiedName) -> Vec<Sql> {
             .iter()
             .filter_map(|(role, access)| grant_missing_access(role, access, inbox))
             .collect(),
-        Defect::ClosedDatabase(name) => vec![sql!(
-            "alter database {name} allow_connections true connection limit -1",
-            name
-        )],
+        Defect::ClosedDatabase {
+            name,
+            is_disallowed,
+            is_limit_zero,
+        } => {
+            let allow = sql!("alter database {name} allow_connections true", name);
+            let lift_limit = sql!("alter database {name} connection limit -1", name);
+            let statements = [
+                is_disallowed.then_some(allow),
+                is_limit_zero.then_some(lift_limit),
+            ];
+            statements.into_iter().flatten().collect()
+        }
         Defect::HarmfulSetting(setting) => {
             vec![reset_setting(setting)]
         }
@@ -160,11 +171,20 @@ fn grant_missing_access(
 ) -> Option<Sql> {
     let statement = match access {
         MissingAccess::Existence | MissingAccess::ExemptionFrom(_) => return None,
-        MissingAccess::Login => sql!(
-            "alter role {role} login connection limit -1 valid until 'infinity'",
-            role
-        ),
-        MissingAccess::Membership(group) => sql!(
+        MissingAccess::Login(LoginObstacle::NoLogin) => sql!("alter role {role} login", role),
+        MissingAccess::Login(LoginObstacle::NoConnections) => {
+            sql!("alter role {role} connection limit -1", role)
+        }
+        MissingAccess::Login(LoginObstacle::ExpiredPassword) => {
+            sql!("alter role {role} valid until 'infinity'", role)
+        }
+        MissingAccess::Membership(group, Inheritance::On) => {
+            sql!("grant {group} to {role}", group, role)
+        }
+        MissingAccess::Membership(group, Inheritance::PerGrant) => {
+            sql!("grant {group} to {role} with inherit true", group, role)
+        }
+        MissingAccess::Membership(group, Inheritance::Off) => sql!(
             "alter role {role} inherit; grant {group} to {role}",
             group,
             role
@@ -180,9 +200,8 @@ fn grant_missing_access(
         MissingAccess::Sequence(sequence) => {
             sql!("grant usage on {sequence} to {role}", sequence, role)
         }
-        MissingAccess::InsertAndSelect => {
-            sql!("grant insert, select on {inbox} to {role}", inbox, role)
-        }
+        MissingAccess::Insert => sql!("grant insert on {inbox} to {role}", inbox, role),
+        MissingAccess::Select => sql!("grant select on {inbox} to {role}", inbox, role),
         MissingAccess::OwnersPrivileges => sql!("grant all on {inbox} to {role}", inbox, role),
         MissingAccess::InsertPolicy => sql!(
             "create policy {name} on {inbox} for insert to {role} with check (true)",

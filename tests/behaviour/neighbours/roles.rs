@@ -1,9 +1,11 @@
 //! inboxd acts as the inbox's owner under every role, and no role gains another's rights.
 
 use crate::support::{
-    database, inboxd,
+    Database, database, inboxd,
     scenario::{FIRST_DAY, Scenario, attempt, insert, message_id},
 };
+
+const ROLES: &str = include_str!("../../../deploy/roles.sql");
 
 #[tokio::test]
 async fn inserts_go_on_after_a_run_under_another_role() {
@@ -357,10 +359,7 @@ async fn the_roles_in_deploy_have_the_rights_that_they_need_and_no_more() {
             execute format('alter database %I owner to administrator', current_database());
         end $$";
     database.execute(administrator).await;
-    as_role("administrator")
-        .psql(include_str!("../../../deploy/roles.sql"))
-        .await
-        .unwrap();
+    as_role("administrator").psql(ROLES).await.unwrap();
     let config = "[[inbox]]\nconsumer_roles = ['inbox_consumer']";
     inboxd(&as_role("inboxd"), &["init"])
         .config(config)
@@ -404,4 +403,108 @@ async fn the_roles_in_deploy_have_the_rights_that_they_need_and_no_more() {
              drop role inboxd, inbox_consumer, orders",
         )
         .await;
+}
+
+/// The statements that a comment in `deploy/roles.sql` prints below the line with these words.
+fn statements_in_roles_file(words: &str) -> String {
+    let lines = ROLES.lines().skip_while(|line| !line.contains(words));
+    let statements = lines
+        .skip_while(|line| !line.starts_with("--   "))
+        .map_while(|line| line.strip_prefix("--   "));
+    statements.collect()
+}
+
+#[tokio::test]
+async fn the_service_of_deploy_can_adopt_tables_of_others_and_creates_its_own_in_public() {
+    let scenario = Scenario::empty().await;
+    scenario.admin.execute("alter role app createrole").await;
+    let owner = &scenario.app;
+    owner.psql(ROLES).await.unwrap();
+    owner
+        .execute("create role orders login; grant create on schema public to orders")
+        .await;
+    owner
+        .execute("grant create on database postgres to orders")
+        .await;
+
+    for (role, table, words) in [
+        ("app", "inbox", "table of your own"),
+        ("orders", "order_events", "table of another role"),
+    ] {
+        let application = scenario.admin.as_role(role);
+        let create = format!("create table {table} (id bigserial, message_id int primary key)");
+        let insert = format!("insert into {table} (message_id) values (1) on conflict do nothing");
+        application.execute(&create).await;
+        assert_eq!(attempt(&application, &insert).await, Ok(1));
+
+        owner.psql(&statements_in_roles_file(words)).await.unwrap();
+        let adopt = scenario.inboxd_as("inboxd", &["adopt", "--inbox", table, "--yes"]);
+        adopt.run().await.success();
+        assert_eq!(attempt(&application, &insert).await, Ok(0));
+        application
+            .execute(&format!("alter table {table} add note text"))
+            .await;
+    }
+    let status = scenario.inboxd_as("inboxd", &["status"]);
+    status.run().await.success();
+
+    let service = scenario.admin.as_role("inboxd");
+    service.execute("create table mine ()").await;
+    assert!(scenario.exists("public.mine").await);
+}
+
+#[tokio::test]
+async fn the_remedy_for_lost_access_changes_only_what_is_wrong() {
+    let scenario = Scenario::empty().await;
+    let admin = &scenario.admin;
+    admin
+        .execute(
+            "create role consumers;
+             create role worker login connection limit 5 valid until '2030-01-01'
+               in role consumers",
+        )
+        .await;
+    scenario.ok(&["init", "--consumer-roles=consumers"]).await;
+    let no_inheritance = match admin.major_version().await {
+        ..16 => "alter role worker noinherit",
+        _ => "grant consumers to worker with inherit false",
+    };
+
+    // Each damage also names the attribute that its remedy cannot restore to the old value.
+    for (damage, attribute) in [
+        ("alter role worker nologin", ""),
+        ("revoke consumers from worker", ""),
+        (no_inheritance, ""),
+        ("alter role worker connection limit 0", "rolconnlimit"),
+        (
+            "alter role worker valid until '2020-01-01'",
+            "rolvaliduntil",
+        ),
+    ] {
+        let others = format!(
+            "select (to_jsonb(role) - '{attribute}')::text from pg_roles as role
+             where rolname = 'worker'"
+        );
+        admin.execute("alter role worker connection limit 5").await;
+        let before: String = admin.value(&others).await;
+        admin.execute(damage).await;
+        scenario.follow_remedy().await;
+
+        assert_eq!(admin.value::<String>(&others).await, before, "{damage}");
+        assert_eq!(scenario.problems().await, [""; 0], "{damage}");
+    }
+}
+
+#[tokio::test]
+async fn the_remedy_for_a_closed_database_keeps_its_connection_limit() {
+    let scenario = Scenario::inbox().await;
+    let service = scenario.serve().await;
+    let elsewhere = Database::on_port(scenario.server.port, "template1");
+    elsewhere
+        .execute("alter database postgres allow_connections false connection limit 50")
+        .await;
+
+    let status = service.wait_for_status("failing").await;
+    let remedy = r#"Run `alter database "postgres" allow_connections true`."#;
+    assert_eq!(status["problems"][0]["remedy"], remedy, "{status}");
 }

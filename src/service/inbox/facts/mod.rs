@@ -10,6 +10,6 @@ pub(crate) use self::{
     parent::{Citus, Column, DAY_COLUMN, Function, OwnObjects, Owner, Parent},
     publication::Publication,
     relation::{Attachment, Descendant, Grant, Index, Relation, ReplicaIdentity, TableObject},
-    role::{RoleFacts, SessionSetting},
+    role::{Inheritance, LoginObstacle, RoleFacts, SessionSetting},
     trigger::Trigger,
 };

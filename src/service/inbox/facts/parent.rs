@@ -32,8 +32,10 @@ pub(crate) struct Parent {
     pub(crate) owner_may_create_schemas: bool,
     pub(crate) owner_may_use_control_schema: bool,
     pub(crate) database: Identifier,
-    /// Whether the database refuses new connections.
+    /// Whether the database has `allow_connections false`.
     pub(crate) is_database_closed: bool,
+    /// Whether the database has `connection limit 0`.
+    pub(crate) is_connection_limit_zero: bool,
     /// The partition key. `None` unless the table is partitioned by range on a single column.
     pub(crate) range_column: Option<Identifier>,
     /// The comment on the partition key column, where inboxd stores the policy.

@@ -7,7 +7,8 @@ use crate::service::inbox::{Identifier, QualifiedName};
 #[derive(Debug, Clone, Deserialize)]
 pub(crate) struct RoleFacts {
     pub(crate) name: Identifier,
-    pub(crate) can_log_in: bool,
+    pub(crate) login_obstacles: Vec<LoginObstacle>,
+    pub(crate) inheritance: Inheritance,
     pub(crate) may_connect: bool,
     pub(crate) may_use_schema: bool,
     pub(crate) may_insert: bool,
@@ -22,6 +23,10 @@ pub(crate) struct RoleFacts {
 }
 
 impl RoleFacts {
+    pub(crate) fn can_log_in(&self) -> bool {
+        self.login_obstacles.is_empty()
+    }
+
     /// Whether the role is exempt from row-level security, or a permissive policy lets it insert
     /// some rows. Restrictive policies are not considered, and can still reject every row.
     pub(crate) fn may_pass_row_security(&self) -> bool {
@@ -36,6 +41,25 @@ impl RoleFacts {
     pub(crate) fn is_in(&self, group: &Identifier) -> bool {
         self.name == *group || self.groups.contains(group)
     }
+}
+
+/// An attribute of a role that keeps it from logging in.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum LoginObstacle {
+    NoLogin,
+    NoConnections,
+    ExpiredPassword,
+}
+
+/// Whether a role inherits the privileges of its groups.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum Inheritance {
+    On,
+    Off,
+    /// From PostgreSQL 16 on, each membership has its own option.
+    PerGrant,
 }
 
 /// A policy of row-level security that applies to a role's inserts.
