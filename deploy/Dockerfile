@@ -16,7 +16,7 @@ RUN --mount=type=cache,target=/usr/local/cargo/registry --mount=type=cache,targe
 
 FROM gcr.io/distroless/cc-debian12:nonroot
 COPY --from=build /inboxd /usr/local/bin/inboxd
-# For probes and metrics. Everything else, including the page, needs a token.
+# For probes and metrics. Everything else, including the page, needs a token. For IPv6: [::]:8087
 ENV INBOXD_HTTP__LISTEN=0.0.0.0:8087
 EXPOSE 8087
 ENTRYPOINT ["/usr/local/bin/inboxd"]

@@ -37,6 +37,20 @@ groups:
             is stopped, no partitions are created or removed. Inserts continue, except that an inbox
             partitioned by UUIDv7 ids rejects them once its partitions are used up.
 
+      # A database that cannot be read is left out, because InboxdFailing reports it.
+      - alert: InboxdHealthCheckStale
+        expr: >-
+          max by (namespace, job, database) (
+          time() - inboxd_observed_timestamp_seconds unless inboxd_database_up == 0
+          ) > 180
+        for: 2m
+        labels: { severity: warning }
+        annotations:
+          summary: >-
+            {{ with $labels.database }}{{ . }}: {{ end }}The last health check of an inboxd instance
+            is {{ $value | humanizeDuration }} old, so its health status cannot be trusted. Restart
+            the instance, unless it reports that the clock of the database server is wrong.
+
       # Compares traffic with the last six hours and with the same time yesterday, so that a quiet
       # night does not raise an alert.
       - alert: InboxdTrafficStopped

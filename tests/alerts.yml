@@ -9,10 +9,12 @@ tests:
       - { series: 'inboxd_status{status="failing"}', values: 0x120 }
       - { series: 'inboxd_problems{severity="warning"}', values: 0x120 }
       - { series: 'inboxd_runway_seconds{inbox="public.inbox"}', values: 600000x120 }
+      - { series: inboxd_observed_timestamp_seconds, values: 0+60x120 }
     alert_rule_test:
       - { alertname: InboxdFailing, eval_time: 2h }
       - { alertname: InboxdRunwayShort, eval_time: 2h }
       - { alertname: InboxdDown, eval_time: 2h }
+      - { alertname: InboxdHealthCheckStale, eval_time: 2h }
       - { alertname: InboxdWarning, eval_time: 2h }
 
   - name: a failing inbox without partitions
@@ -82,6 +84,27 @@ tests:
                 While it is stopped, no partitions are created or removed. Inserts continue, except
                 that an inbox partitioned by UUIDv7 ids rejects them once its partitions are used
                 up.
+
+  - name: an old health check is an alert, even of one replica, unless the database is down
+    interval: 1m
+    input_series:
+      - { series: 'inboxd_observed_timestamp_seconds{database="a",pod="1"}', values: 0+60x10 }
+      - { series: 'inboxd_observed_timestamp_seconds{database="a",pod="2"}', values: 0x10 }
+      - { series: 'inboxd_observed_timestamp_seconds{database="b",pod="1"}', values: 0x10 }
+      - { series: 'inboxd_database_up{database="a",pod="1"}', values: 1x10 }
+      - { series: 'inboxd_database_up{database="a",pod="2"}', values: 1x10 }
+      - { series: 'inboxd_database_up{database="b",pod="1"}', values: 0x10 }
+    alert_rule_test:
+      - { alertname: InboxdHealthCheckStale, eval_time: 5m }
+      - alertname: InboxdHealthCheckStale
+        eval_time: 6m
+        exp_alerts:
+          - exp_labels: { severity: warning, database: a }
+            exp_annotations:
+              summary: >-
+                a: The last health check of an inboxd instance is 6m 0s old,
+                so its health status cannot be trusted. Restart the instance,
+                unless it reports that the clock of the database server is wrong.
 
   - name: traffic that stops is an alert, unless it does so every day or there never was any
     interval: 5m

@@ -11,10 +11,12 @@ import signal
 import socket
 import subprocess
 import tempfile
+import threading
 import time
 import unittest
 import uuid
 from http.client import HTTPConnection
+from http.server import BaseHTTPRequestHandler, HTTPServer
 from pathlib import Path
 
 ROOT = Path(__file__).resolve().parents[2]
@@ -116,6 +118,29 @@ class Service(Process):
             return response.status, response.read().decode()
         finally:
             connection.close()
+
+
+class Endpoint:
+    """An HTTP server that gives every request the same answer, and keeps the bodies."""
+
+    def __init__(self, test, status=200, headers=()):
+        bodies = self.bodies = []
+
+        class Handler(BaseHTTPRequestHandler):
+            def do_POST(self):
+                bodies.append(self.rfile.read(int(self.headers.get("Content-Length", 0))))
+                self.send_response_only(status)
+                for header in headers:
+                    self.send_header(*header)
+                self.end_headers()
+
+            do_GET = do_POST
+
+        server = HTTPServer(("127.0.0.1", 0), Handler)
+        self.url = f"http://127.0.0.1:{server.server_port}"
+        threading.Thread(target=server.serve_forever).start()
+        test.addCleanup(server.server_close)
+        test.addCleanup(server.shutdown)
 
 
 class Image:

@@ -5,7 +5,8 @@ from pathlib import Path
 
 import yaml
 
-from support import DEPLOY, REMOTE_HOST, VERSION, CommandFailed, DeploymentTest, Postgres, run
+from support import (DEPLOY, REMOTE_HOST, VERSION, CommandFailed, DeploymentTest, Endpoint,
+                     Postgres, run)
 
 CHART = DEPLOY / "helm/inboxd"
 VALUES = Path(__file__).with_name("values.yaml")
@@ -79,6 +80,14 @@ class Helm(DeploymentTest):
         self.assert_web_ui(service)
         self.assert_deduplicates(postgres)
         self.assertEqual(service.request("/", host=REMOTE_HOST)[0], 403)
+
+    def test_the_service_raises_no_alarm_while_it_waits_for_the_job(self):
+        webhook = Endpoint(self)
+        secrets = {"inboxd": {"DATABASE_URL": Postgres(self).create_roles(),
+                              "INBOXD_WEBHOOK__URL": webhook.url}}
+        command, environment = self.resolve(self.render(), ("Deployment", "inboxd"), secrets)
+        self.publish(8087, command, environment).wait_for(lambda: webhook.bodies)
+        self.assertEqual([json.loads(body)["status"] for body in webhook.bodies], ["healthy"])
 
     def test_arguments_variables_volumes_and_a_secret_key_reach_the_program(self):
         postgres = Postgres(self)

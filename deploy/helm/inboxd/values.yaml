@@ -38,8 +38,8 @@ image:
 # replaces the pods one by one, without starting an additional pod.
 replicas: 1
 
-# The Job that runs `inboxd init` after each installation and upgrade. Disable it if a DBA runs that
-# command. If you set `databases`, there is no Job, and the service runs as `inboxd serve --init`.
+# Runs the service as `inboxd serve --init`, and a Job with `inboxd init` after each installation
+# and upgrade. Disable this if a DBA runs that command. If you set `databases`, there is no Job.
 init:
   enabled: true
   # Annotations for the Job's pod, which override the top-level podAnnotations. Use them, for

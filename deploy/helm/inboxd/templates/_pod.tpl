@@ -58,7 +58,8 @@ containers:
     imagePullPolicy: {{ $image.pullPolicy }}
     args:
       - {{ .command }}
-      {{- if and $values.init.enabled $values.databases }}
+      {{- /* The service starts before the Job, and must not raise an alarm until that has run. */}}
+      {{- if and $values.init.enabled (eq .command "serve") }}
       - --init
       {{- end }}
       {{- range $values.extraArgs }}

@@ -1,5 +1,5 @@
-{{- /* Creates or upgrades the inboxes. Helm waits for it. Until then the status is `failing`. */}}
-{{- /* With several databases the service does that, so one that is down fails no upgrade. */}}
+{{- /* Creates the inboxes that were added to the settings. Helm waits for it to succeed. */}}
+{{- /* With several databases there is no Job, so that one that is down fails no upgrade. */}}
 {{- if and .Values.init.enabled (not .Values.databases) }}
 {{- $hook := dict
   "helm.sh/hook" "post-install,post-upgrade"
