@@ -80,7 +80,13 @@ impl ManagedDatabase {
         let scheduler = Scheduler::new(scheduler_context.clone(), config.schedule.cron.clone());
         let runs = scheduler.runs();
         let webhook_problem = webhook.as_ref().map(|webhook| webhook.problem.clone());
-        let (observer, snapshots) = Observer::new(observer_context, config, runs.clone(), webhook);
+        let (observer, snapshots) = Observer::new(
+            observer_context,
+            config,
+            runs.clone(),
+            watchdog.clone(),
+            webhook,
+        );
 
         let database = Self {
             context,
@@ -116,7 +122,7 @@ impl ManagedDatabase {
     /// Returns the latest health check. Right after startup, it waits for the first one.
     ///
     /// The problems of this process are added here, and not by the observer, which may be stuck.
-    /// That also keeps them out of the webhook's posts, and out of the history that replicas share.
+    /// That keeps them out of the history that replicas share, and a failed post out of the posts.
     pub(super) async fn snapshot(&self) -> Result<Arc<Snapshot>> {
         let stuck_task = self.watchdog.stuck_task_problem();
         let mut snapshot = if stuck_task.is_some() {

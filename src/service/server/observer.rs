@@ -2,7 +2,7 @@
 //!
 //! If maintenance can fix a problem, the observer starts a run before it reports the problem.
 
-use std::{future::pending, sync::Arc, time::Duration};
+use std::{borrow::Cow, future::pending, sync::Arc, time::Duration};
 
 use tokio::{
     sync::{mpsc, oneshot, watch},
@@ -14,7 +14,7 @@ use super::{
     recorder::Recorder,
     run_reason::{self, RunReason, Throttle},
     scheduler::Runs,
-    watchdog,
+    watchdog::{self, Watchdog},
     webhook::Webhook,
 };
 use crate::service::{
@@ -82,6 +82,7 @@ pub(super) struct Observer {
     cron: Cron,
     interval: Duration,
     runs: Runs,
+    watchdog: Watchdog,
     latest: watch::Sender<Option<Arc<Snapshot>>>,
     refreshes: mpsc::Receiver<Waiter>,
     /// Owns the connection that is kept from one health check to the next.
@@ -101,6 +102,7 @@ impl Observer {
         context: Context,
         config: &Config,
         runs: Runs,
+        watchdog: Watchdog,
         webhook: Option<Webhook>,
     ) -> (Self, Snapshots) {
         let (latest_sender, latest_receiver) = watch::channel(None);
@@ -110,6 +112,7 @@ impl Observer {
             cron: config.schedule.cron.clone(),
             interval: config.observer.interval(),
             runs,
+            watchdog,
             latest: latest_sender,
             refreshes: refresh_receiver,
             checker: None,
@@ -333,9 +336,13 @@ impl Observer {
         let Some(webhook) = &self.webhook else {
             return;
         };
+        let mut snapshot = Cow::Borrowed(snapshot);
+        if let Some(stuck_scheduler) = self.watchdog.stuck_task_problem() {
+            snapshot.to_mut().add_problem(stuck_scheduler);
+        }
         let session = self.checker.as_mut().map(|checker| &mut checker.session);
         webhook
-            .update(&self.context.database, session, snapshot)
+            .update(&self.context.database, session, &snapshot)
             .await;
     }
 }
