@@ -16,4 +16,5 @@ select $1::text::regclass::oid as table_oid,
     select i.indexrelid from pg_catalog.pg_index as i
     where i.indrelid = any ((select oids from tables)::oid[]) and i.indisunique and i.indisvalid
     order by i.indexrelid) as unique_index_oids,
-  pg_catalog.current_setting('transaction_isolation') = 'read committed' as is_read_committed
+  pg_catalog.current_setting('transaction_isolation') = 'read committed' as is_read_committed,
+  pg_catalog.current_setting('transaction_read_only') = 'on' as is_read_only

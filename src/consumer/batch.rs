@@ -30,6 +30,8 @@ pub(super) struct Evidence {
     pub(super) culprit: Option<usize>,
     /// Whether the failure occurred during a call of the handler.
     pub(super) is_in_handler: bool,
+    /// Whether the time limit ended the attempt before the claim had succeeded.
+    pub(super) is_claim_too_slow: bool,
     /// Whether the previous attempt has failed with the same kind of error.
     pub(super) is_repeated: bool,
 }
@@ -41,15 +43,16 @@ pub(super) struct Evidence {
 /// 2. After a lock wait, a postponement or a commit with an unknown outcome, it is split if the
 ///    message is known or the error repeats.
 /// 3. In an outage it keeps its size. An error only looks like an outage if it repeats although the
-///    handlers are reached, as when a message crashes its session. A statement that keeps timing
-///    out may be too large.
+///    handlers are reached, as when a message crashes its session. A claim that keeps timing out
+///    may be too large.
 pub(super) fn is_worth_splitting(error: &Error, evidence: Evidence) -> bool {
     let has_culprit = evidence.culprit.is_some();
     match Blame::of(error.kind) {
         Blame::Message | Blame::Unclear => true,
         Blame::Nobody => error.kind == ErrorKind::Conflict || has_culprit || evidence.is_repeated,
         Blame::Outage => {
-            evidence.is_repeated && (evidence.is_in_handler || error.is_statement_timeout())
+            let may_be_too_large = evidence.is_claim_too_slow || error.is_statement_timeout();
+            evidence.is_repeated && (evidence.is_in_handler || may_be_too_large)
         }
     }
 }

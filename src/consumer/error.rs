@@ -111,6 +111,11 @@ impl Error {
         self
     }
 
+    /// The name of the table that the server's error concerns, without its schema.
+    pub(super) fn table(&self) -> Option<&str> {
+        causes::server_error(&*self.cause)?.table()
+    }
+
     pub(super) fn is_statement_timeout(&self) -> bool {
         classify::is_statement_timeout(&*self.cause)
     }

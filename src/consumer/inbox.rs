@@ -11,6 +11,7 @@ mod replay;
 mod table;
 
 use std::{
+    collections::HashMap,
     slice,
     sync::{Arc, Mutex},
     time::{Duration, Instant},
@@ -97,7 +98,8 @@ pub struct Inbox {
     retention: Option<TimeDelta>,
     /// The columns and keys of the table, once they have been read. Clones share them.
     cached_table: Arc<Mutex<Option<Arc<Table>>>>,
-    split_warnings: Arc<Mutex<SplitWarnings>>,
+    /// Each kind of error has its own, so that a frequent one does not hide the others.
+    split_warnings: Arc<Mutex<HashMap<ErrorKind, SplitWarnings>>>,
     replay_lookup: Option<Arc<ReplayLookup>>,
 }
 
@@ -296,7 +298,7 @@ impl Inbox {
     /// If one of the messages may have caused a failure, the batch is split in half, and each half
     /// is retried separately. This is repeated until only the message at fault fails, and the
     /// others are committed. Each split is [counted](super::describe_metrics), and a warning with
-    /// its error is logged at most once a minute.
+    /// its error is logged at most once a minute for each kind of error.
     ///
     /// A batch is not split after a lost connection, a lock timeout or
     /// [`Failure::retry_after`](super::Failure::retry_after). In those cases, all messages of that
@@ -533,11 +535,14 @@ impl Inbox {
         Ok(claims)
     }
 
-    /// Counts a failed batch that is retried in parts, and logs it at most once a minute. If the
-    /// parts succeed, nothing else shows its error.
+    /// Counts a failed batch that is retried in parts, and logs its error, which nothing else
+    /// shows if the parts succeed.
     pub(super) fn report_split(&self, messages: usize, error: &Error) {
         self.metrics.record_split(error.kind);
-        let due = lock(&self.split_warnings).record(Instant::now());
+        let due = lock(&self.split_warnings)
+            .entry(error.kind)
+            .or_default()
+            .record(Instant::now());
         if let Some(splits_since_last_warning) = due {
             tracing::warn!(
                 inbox = %self.target.name,
@@ -598,8 +603,11 @@ impl Inbox {
 
     /// Corrects the kind of a failed insert, using the messages' ids and the size of the batch.
     fn refine_claim_error(&self, mut error: Error, table: &Table, messages: &[Message]) -> Error {
-        let has_time_in_ids = self.retention.is_some() || table.is_partitioned_by_id(&self.target);
-        if error.kind == ErrorKind::NoPartition && has_time_in_ids {
+        // The partition may also be missing in another table, to which a trigger writes.
+        let is_id_out_of_range = table.is_partitioned_by_id(&self.target)
+            && error.table() == Some(self.target.name.name.as_str());
+        if error.kind == ErrorKind::NoPartition && (is_id_out_of_range || self.retention.is_some())
+        {
             let now = clock::now();
             let check = |message: &Message| id_time::check(&message.id, self.retention, now);
             if let Err(reason) = messages.iter().try_for_each(check) {

@@ -240,9 +240,10 @@ impl Consumer {
     ///
     /// Each transaction sets `statement_timeout` to the limit plus 1 second, so that the server
     /// ends a running statement too. That setting counts for each statement, so locks can last for
-    /// twice the limit. If a statement is still running 5 seconds after the limit, the consumer
-    /// closes the connection. That counts as a [lost connection](Consumer::with_attempts), and not
-    /// as a failure of the handler.
+    /// twice the limit. It does not end a commit, which runs deferred triggers and can wait for a
+    /// standby. If a statement is still running 5 seconds after the limit, the consumer closes the
+    /// connection. That counts as a [lost connection](Consumer::with_attempts), and not as a
+    /// failure of the handler.
     ///
     /// The limit also ends the wait for a connection that has gone silent, so a higher limit delays
     /// the recovery from a failover. To release the locks of such a connection, each transaction
@@ -369,7 +370,7 @@ impl Consumer {
     ///   itself keeps getting such an error, because one message may be crashing the session.
     ///
     /// Each split is [counted](crate::consumer::describe_metrics), and a warning with its error is
-    /// logged at most once a minute.
+    /// logged at most once a minute for each kind of error.
     ///
     /// # Tracing
     /// A call with several messages runs in a span of its own, which is named `process`. Its

@@ -327,3 +327,21 @@ async fn a_batch_that_hangs_is_halved_with_a_warning_and_the_server_ends_its_sta
             .await;
     }
 }
+
+#[tokio::test]
+#[ignore = "slow"]
+async fn a_batch_whose_claim_keeps_taking_too_long_is_halved() {
+    let database = database().await;
+    // With this type of key, each message has a statement of its own, which ends within its limit.
+    let tables = "create table inbox (message_id numeric primary key);
+        create table work (step serial, id text, key bytea, attempt int);
+        create function delay() returns trigger language plpgsql
+            as $$ begin perform pg_sleep(0.55); return new; end $$;
+        create trigger delay before insert on inbox for each row execute function delay()";
+    database.execute(tables).await;
+
+    let consumer = consumer(&database.pool).with_timeout(Duration::from_secs(2));
+    let run = consume(consumer, numbered(0..4, 1), async |_, _| Ok(())).await;
+    assert_eq!(run.dead, [""; 0]);
+    assert_worked_once_in_order(&database, 4).await;
+}

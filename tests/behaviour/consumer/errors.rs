@@ -96,7 +96,12 @@ async fn a_missing_partition_is_distinguished_from_a_message_that_is_too_old() {
 async fn without_any_setting_good_ids_wait_for_partitions_and_only_a_range_of_ids_rejects_others() {
     let database = database().await;
     let tables = "create table by_id (message_id uuid primary key) partition by range (message_id);
-        create table by_hash (message_id uuid primary key) partition by hash (message_id)";
+        create table by_hash (message_id uuid primary key) partition by hash (message_id);
+        create table audited (like by_id including all) partition by range (message_id);
+        create table all_ids partition of audited default;
+        create function audit() returns trigger language plpgsql
+            as $$ begin insert into by_hash values (new.message_id); return new; end $$;
+        create trigger audit after insert on audited for each row execute function audit()";
     database.execute(tables).await;
     let now_ms: i64 = database
         .value("select extract(epoch from now())::bigint * 1000")
@@ -107,6 +112,7 @@ async fn without_any_setting_good_ids_wait_for_partitions_and_only_a_range_of_id
         ("by_id", ulid.as_str(), ErrorKind::NoPartition),
         ("by_id", uuidv4, ErrorKind::Rejected),
         ("by_hash", uuidv4, ErrorKind::NoPartition),
+        ("audited", uuidv4, ErrorKind::NoPartition),
     ] {
         let inbox = Inbox::new(table).unwrap();
         let error = process(&inbox, &database.pool, &message(id))

@@ -142,6 +142,20 @@ async fn after_a_lookup_has_failed_the_insert_decides_until_a_later_batch_qualif
     }
 }
 
+#[tokio::test]
+async fn a_read_only_server_confirms_no_duplicate() {
+    let database = database().await;
+    let inbox = create_tables(&database).await.with_replay_lookup();
+    begin_replay(&inbox, &database.pool).await;
+
+    let read_only = [("default_transaction_read_only", "on")];
+    let pool = PgPool::connect_lazy_with(database.options.clone().options(read_only));
+    let error = try_count_new(&inbox, &pool, &batch(900..910))
+        .await
+        .unwrap_err();
+    assert_eq!(error.kind(), ErrorKind::Unavailable, "{error}");
+}
+
 const TABLE_OF_TWO_SERVICES: &str =
     "create table inbox (message_id text primary key, consumer text not null default 'billing')";
 

@@ -47,6 +47,10 @@ impl<'a> Handlers<'a> {
         }
     }
 
+    pub(super) fn is_out_of_time(&self) -> bool {
+        self.started_at.elapsed() >= self.limit
+    }
+
     /// Runs the handler for the new messages, and returns their number. `new_indexes` is in
     /// ascending order.
     pub(super) async fn run<F>(
@@ -60,7 +64,7 @@ impl<'a> Handlers<'a> {
         F: Future<Output = Result<(), BoxError>>,
     {
         // If the claim has used up the time, the handler must not be blamed for that.
-        if !new_indexes.is_empty() && self.started_at.elapsed() >= self.limit {
+        if !new_indexes.is_empty() && self.is_out_of_time() {
             return Err(timeouts::database_timeout_error(self.limit));
         }
         self.has_claimed = true;

@@ -71,6 +71,7 @@ struct Failed {
     /// The indexes of the messages that the handler had at the time. Empty if it was not running.
     in_handler: Vec<usize>,
     has_reached_handler: bool,
+    is_claim_too_slow: bool,
 }
 
 impl Failed {
@@ -94,6 +95,7 @@ impl Failed {
         Evidence {
             culprit: self.culprit(),
             is_in_handler,
+            is_claim_too_slow: self.is_claim_too_slow,
             is_repeated,
         }
     }
@@ -105,6 +107,7 @@ impl From<Error> for Failed {
             error,
             in_handler: Vec::new(),
             has_reached_handler: false,
+            is_claim_too_slow: false,
         }
     }
 }
@@ -235,6 +238,7 @@ impl Worker<'_> {
         };
         Err(Failed {
             error,
+            is_claim_too_slow: !handlers.has_claimed && handlers.is_out_of_time(),
             in_handler: handlers.running,
             has_reached_handler: handlers.has_claimed,
         })

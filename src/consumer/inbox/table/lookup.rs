@@ -51,6 +51,7 @@ struct Definition {
     has_other_trigger: bool,
     unique_index_oids: Vec<Oid>,
     is_read_committed: bool,
+    is_read_only: bool,
 }
 
 impl Lookup {
@@ -72,7 +73,8 @@ impl Lookup {
     ///    unique key, which is therefore the guard's. The role may read that key and `inbox_day`.
     /// 2. After the search, the table still has the oid, the triggers and the unique indexes that
     ///    were read. The search has locked the table, so it cannot have been replaced in between.
-    /// 3. The isolation level is READ COMMITTED. An older snapshot could show a deleted row.
+    /// 3. The isolation level is READ COMMITTED, and the transaction may write. An older snapshot,
+    ///    a standby or a former primary could show a row that no longer exists.
     /// 4. The key comes back exactly as it was sent.
     pub(in crate::consumer::inbox) async fn search(
         &self,
@@ -110,6 +112,8 @@ impl Lookup {
             )
         } else if !self.definition.is_read_committed {
             Some("the isolation level is not READ COMMITTED")
+        } else if self.definition.is_read_only {
+            Some("the transaction is read-only")
         } else if !key().all(Column::is_returned_as_sent) {
             Some("a column of the message key is not a UUID, text, an integer or an enum")
         } else {
@@ -151,6 +155,7 @@ impl Definition {
             has_other_trigger: row.try_get("has_other_trigger")?,
             unique_index_oids: row.try_get("unique_index_oids")?,
             is_read_committed: row.try_get("is_read_committed")?,
+            is_read_only: row.try_get("is_read_only")?,
         })
     }
 }
