@@ -19,7 +19,7 @@ jobs:
       # The image has neither clippy nor rustfmt.
       - run: rustup toolchain install
       - uses: Swatinem/rust-cache@v2
-      # Debian 12 has Node.js 18, which is too old for Prisma.
+      # Debian 12 has Node.js 18, which is too old for the tests.
       - uses: actions/setup-node@v4
         with: { node-version: 20 }
       - uses: mamba-org/setup-micromamba@v2
