@@ -122,6 +122,12 @@ dependent (kind, name) as (
   join pg_publication on pg_publication.oid = prpubid and (pubupdate or pubdelete)
   where coalesce(to_json(member) ->> 'prqual', to_json(member) ->> 'prattrs') is not null
   union
+  -- A publication of all tables lists only its exceptions, which exist from PostgreSQL 19 on.
+  select 'publication_exception', quote_ident(pubname)
+  from source
+  join pg_publication_rel on prrelid = source.oid
+  join pg_publication on pg_publication.oid = prpubid and puballtables
+  union
   select 'forbidden_reference', confrelid::regclass::text
   from source join pg_constraint on conrelid = source.oid and contype = 'f' and conparentid = 0
   where not has_any_column_privilege(relowner, confrelid, 'references')
@@ -210,8 +216,8 @@ select
   (select sum(pg_stat_get_tuples_inserted(oid))::bigint from tree) as inserted_rows,
   (select sum(pg_stat_get_tuples_updated(oid))::bigint from tree) as updated_rows,
   array(
-    select distinct pubname from pg_publication_tables, tree
-    where format('%I.%I', schemaname, tablename) = tree.oid::regclass::text
+    select distinct published.pubname from pg_publication_tables as published, tree
+    where format('%I.%I', published.schemaname, published.tablename) = tree.oid::regclass::text
   ) as publications,
   array(
     select json_build_object(
@@ -229,12 +235,13 @@ select
           select ' where (' || (to_json(published) ->> 'rowfilter') || ')'
           from pg_publication_tables as published
           where published.pubname = pg_publication.pubname
-            and format('%I.%I', schemaname, tablename) = source.oid::regclass::text
+            and format('%I.%I', published.schemaname, published.tablename)
+              = source.oid::regclass::text
         )
       )
     )
     from pg_publication_rel as member join pg_publication on pg_publication.oid = prpubid
-    where prrelid = source.oid
+    where prrelid = source.oid and not puballtables
   ) as memberships,
   exists (select from pg_class where relname = 'ar_internal_metadata') as is_rails,
   exists (

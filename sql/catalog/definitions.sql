@@ -15,10 +15,9 @@ select
     select format('drop trigger %I on %s', tgname, name) from pg_trigger
     where tgrelid = source.oid and not tgisinternal
     union all
-    select format(
-      'revoke all on %s from %s cascade', name, coalesce(quote_ident(rolname), 'public')
-    )
-    from pg_attribute cross join aclexplode(attacl) left join pg_roles on pg_roles.oid = grantee
+    select format('revoke all on %s from %s cascade', name,
+      case grantee when 0 then 'public' else quote_ident(pg_get_userbyid(grantee)) end)
+    from pg_attribute cross join aclexplode(attacl)
     where attrelid = source.oid and grantee <> relowner
     union all
     select format('drop statistics %s.%I', stxnamespace::regnamespace, stxname)
@@ -27,7 +26,8 @@ select
   array(
     select format(
       'grant %s%s on %s to %s%s', privilege_type, columns, object,
-      coalesce(quote_ident(rolname), 'public'), case when is_grantable then ' with grant option' end
+      case grantee when 0 then 'public' else quote_ident(pg_get_userbyid(grantee)) end,
+      case when is_grantable then ' with grant option' end
     )
     from (
       select name, relacl, ''
@@ -40,16 +40,17 @@ select
       where classid = 'pg_class'::regclass and refobjid = source.oid and deptype = 'i'
     ) as granted (object, acl, columns)
     cross join aclexplode(acl)
-    left join pg_roles on pg_roles.oid = grantee
     where grantee <> relowner or columns <> ''
     union all
     select format(
-      'create policy %I on %s as %s for %s to %s%s%s', policyname, name, permissive, cmd,
-      (select string_agg(quote_ident(role), ', ') from unnest(roles) as role),
-      ' using (' || qual || ')', ' with check (' || with_check || ')'
+      'create policy %I on %s as %s for %s to %s%s%s',
+      policy.policyname, name.name, policy.permissive, policy.cmd,
+      (select string_agg(quote_ident(role), ', ') from unnest(policy.roles) as role),
+      ' using (' || policy.qual || ')', ' with check (' || policy.with_check || ')'
     )
-    from pg_policies
-    where tablename = relname and quote_ident(schemaname) = relnamespace::regnamespace::text
+    from pg_policies as policy
+    where policy.tablename = source.relname
+      and quote_ident(policy.schemaname) = source.relnamespace::regnamespace::text
     union all
     -- Set row-level security either way, because an event trigger may have enabled it on the new
     -- table.
@@ -97,7 +98,7 @@ select
     from pg_description join pg_attribute on attrelid = objoid and attnum = objsubid
     where classoid = 'pg_class'::regclass and objoid = source.oid and attname <> 'inbox_day'
     union all
-    select format('comment on %s %s is %L', kind, identity, description)
+    select format('comment on %s %s is %L', commented.kind, object.identity, description)
     from (
       select 'index', 'pg_class'::regclass, unnest(plain_indexes)
       union all
@@ -115,7 +116,7 @@ select
       where classid = 'pg_class'::regclass and refobjid = source.oid and deptype = 'i'
     ) as commented (kind, class, oid)
     join pg_description on classoid = class and objoid = commented.oid
-    cross join pg_identify_object(class, commented.oid, 0)
+    cross join pg_identify_object(class, commented.oid, 0) as object
   ) as properties
 from pg_class source, cast(source.oid as regclass) as name, lateral (
   select

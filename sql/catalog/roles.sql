@@ -3,7 +3,9 @@
 with parent as materialized (
   select pg_class.*, array(
     select oid from pg_roles
-    where strpos(col_description(partrelid, attnum), to_json(rolname)::text) > 0
+    where strpos(
+      col_description(pg_attribute.attrelid, pg_attribute.attnum), to_json(rolname)::text
+    ) > 0
   ) as named_roles
   from pg_partitioned_table
   join pg_class on pg_class.oid = partrelid and not relispartition
@@ -35,7 +37,7 @@ select parent.oid::bigint as parent, json_build_object(
     where adrelid = parent.oid and refclassid = 'pg_class'::regclass
       and not has_sequence_privilege(role.oid, seqrelid, 'usage, update')
   ),
-  'is_under_row_security', is_under_row_security,
+  'is_under_row_security', row_security.applies,
   'insert_policies', array(
     select json_build_object('name', polname, 'is_permissive', polpermissive, 'may_pass', may_pass)
     from pg_policy
@@ -57,7 +59,7 @@ select parent.oid::bigint as parent, json_build_object(
   'settings', array(
     select distinct on (name) json_build_object(
       'name', name, 'value', value,
-      'role', case when setrole <> 0 then rolname end,
+      'role', case when setrole <> 0 then role.rolname end,
       'database', case when setdatabase <> 0 then current_database() end
     )
     from setting where setrole in (0, role.oid)
@@ -67,13 +69,13 @@ select parent.oid::bigint as parent, json_build_object(
 from parent
 cross join pg_roles as role
 cross join cast(
-  parent.relrowsecurity and not rolbypassrls
+  parent.relrowsecurity and not role.rolbypassrls
   and not pg_has_role(role.oid, parent.relowner, 'usage') as boolean
-) as is_under_row_security
+) as row_security (applies)
 where role.oid = any (parent.named_roles || parent.relowner)
-  or (rolname = session_user or not rolsuper and rolname !~ '^pg_')
+  or (role.rolname = session_user or not role.rolsuper and role.rolname !~ '^pg_')
     and has_any_column_privilege(role.oid, parent.oid, 'insert')
-  or rolcanlogin and not rolsuper and exists (
+  or role.rolcanlogin and not role.rolsuper and exists (
     select from unnest(parent.named_roles) as named where pg_has_role(role.oid, named, 'usage')
   )
-order by rolname
+order by role.rolname

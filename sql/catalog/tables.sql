@@ -142,7 +142,7 @@ granted as not materialized (
     json_build_object(
       'role', case grantee when 0 then 'public' else pg_get_userbyid(grantee) end,
       'privilege', privilege_type,
-      'bypasses_row_security', exists (select from pg_roles where oid = grantee and rolbypassrls)
+      'bypasses_row_security', grantee in (select oid from pg_roles where rolbypassrls)
     ) as facts
   from pg_class, aclexplode(relacl)
   where grantee <> relowner

@@ -2,25 +2,26 @@
 -- without reading its rows.
 -- The query reads the table `inbox`, or the one named with `set inboxd."table" = 'orders'`.
 with source as (
-  select pg_class.*, schemaname, n_live_tup
-  from pg_class join pg_stat_all_tables on relid = oid
-  where oid =
+  select pg_class.*, counters.schemaname, counters.n_live_tup
+  from pg_class join pg_stat_all_tables as counters on counters.relid = pg_class.oid
+  where pg_class.oid =
     regclassin(coalesce(nullif(current_setting('inboxd.table', true), ''), 'inbox')::cstring)
 ),
 attribute as (
   select
-    attname, atttypid, avg_width, null_frac, correlation,
-    avg_width * (1 - null_frac) as bytes,
-    histogram_bounds::text as bounds,
+    pg_attribute.attname, pg_attribute.atttypid,
+    pg_stats.avg_width, pg_stats.null_frac, pg_stats.correlation,
+    pg_stats.avg_width * (1 - pg_stats.null_frac) as bytes,
+    pg_stats.histogram_bounds::text as bounds,
     exists (
       select from pg_attrdef
-      where adrelid = attrelid and adnum = attnum
+      where adrelid = pg_attribute.attrelid and adnum = pg_attribute.attnum
         and pg_get_expr(adbin, adrelid) ~* 'now\(\)|_timestamp|localtimestamp'
     ) as is_set_by_clock
   from source
-  join pg_stats on pg_stats.schemaname = source.schemaname and tablename = relname
-  join pg_attribute using (attname)
-  where attrelid = source.oid
+  join pg_stats on pg_stats.schemaname = source.schemaname and pg_stats.tablename = source.relname
+  join pg_attribute
+    on pg_attribute.attrelid = source.oid and pg_attribute.attname = pg_stats.attname
 ),
 -- The table itself, or its largest partition.
 leaf as (

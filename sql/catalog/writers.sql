@@ -1,22 +1,24 @@
 -- writers: the other transactions that have a lock on an inbox. It takes no lock itself.
 -- It reads the table `inbox`, or the one that is named with `set inboxd."table" = 'orders'`.
 select
-  virtualtransaction as id,
-  pid is null as is_prepared,
-  mode = 'RowExclusiveLock' as is_writer,
+  lock.virtualtransaction as id,
+  lock.pid is null as is_prepared,
+  lock.mode = 'RowExclusiveLock' as is_writer,
   -- Whether the transaction may be loading the list of partitions, or inserting with an outdated
   -- one.
-  pid is not null and (
-    mode = 'RowExclusiveLock'
-    or relation = inbox and (state like 'idle%' or application_name = 'pg_dump') is not true
+  lock.pid is not null and (
+    lock.mode = 'RowExclusiveLock'
+    or lock.relation = inbox.oid
+      and (activity.state like 'idle%' or activity.application_name = 'pg_dump') is not true
   ) as is_active
-from pg_locks
+from pg_locks as lock
 cross join
   regclassin(coalesce(nullif(current_setting('inboxd.table', true), ''), 'inbox')::cstring)
-  as inbox
-left join pg_stat_activity using (pid)
-where locktype = 'relation' and granted and pid is distinct from pg_backend_pid()
-  and database = (select oid from pg_database where datname = current_database())
+  as inbox (oid)
+left join pg_stat_activity as activity on activity.pid = lock.pid
+where lock.locktype = 'relation' and lock.granted and lock.pid is distinct from pg_backend_pid()
+  and lock.database = (select oid from pg_database where datname = current_database())
   and (
-    relation = inbox or relation in (select inhrelid from pg_inherits where inhparent = inbox)
+    lock.relation = inbox.oid
+    or lock.relation in (select inhrelid from pg_inherits where inhparent = inbox.oid)
   )

@@ -3,13 +3,14 @@
 -- inbox is treated as a dump too.
 do $body$ begin
   if exists (
-    select from pg_locks
-    join pg_stat_activity using (pid)
-    where relation in ({table}::regclass, {inbox}::regclass) and datname = current_database()
-      and pid <> pg_backend_pid() and application_name <> 'inboxd'
-    group by pid, application_name
-    having application_name = 'pg_dump'
-      or bool_and(relation <> {inbox}::regclass and mode = 'AccessShareLock')
+    select from pg_locks as lock
+    join pg_stat_activity as activity on activity.pid = lock.pid
+    where lock.relation in ({table}::regclass, {inbox}::regclass)
+      and activity.datname = current_database()
+      and activity.pid <> pg_backend_pid() and activity.application_name <> 'inboxd'
+    group by activity.pid, activity.application_name
+    having activity.application_name = 'pg_dump'
+      or bool_and(lock.relation <> {inbox}::regclass and lock.mode = 'AccessShareLock')
   ) then
     raise lock_not_available using message = format('%s is being dumped', {table}::regclass);
   end if;

@@ -86,6 +86,7 @@ pub(super) enum DependentKind {
     PartitionTrigger,
     UnqualifiedFunction,
     PartialPublication,
+    PublicationException,
     ForbiddenReference,
     Rule,
     View,

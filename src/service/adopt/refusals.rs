@@ -252,6 +252,17 @@ pub(super) fn check_may_alter_publication(
     ))
 }
 
+/// An exception follows the table and not its name, and PostgreSQL allows none for a partition.
+pub(super) fn publication_exception(name: &str) -> Finding {
+    Finding::refusal(
+        format!(
+            "the publication {name} is for all tables except this one, and the table that takes \
+             its place would be published"
+        ),
+        "Switch to a publication that lists its tables by name. See docs/replication.md",
+    )
+}
+
 fn explain_dependent(dependent: &Dependent) -> Finding {
     let name = &dependent.name;
     match dependent.kind {
@@ -285,6 +296,7 @@ fn explain_dependent(dependent: &Dependent) -> Finding {
             ),
             "Remove the row filter or the column list, or publish only inserts",
         ),
+        DependentKind::PublicationException => publication_exception(name),
         DependentKind::ForbiddenReference => Finding::refusal(
             format!(
                 "the table's owner is not allowed to create the foreign key to {name} on the new \

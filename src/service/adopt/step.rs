@@ -138,14 +138,15 @@ pub(super) async fn check_maintenance(
 /// 43 %`, and reports whom it waits for. `None` unless the statement has been running for long.
 pub(crate) async fn step_progress(session: &mut Session, pid: i32) -> Result<Option<String>> {
     let query = sql!(
-        "select concat_ws(', ', round(extract(epoch from now() - query_start)) || ' s',
-           coalesce(phase,
-             case wait_event_type when 'Lock' then 'still waiting' else 'still working' end),
-           100 * greatest(blocks_done, tuples_done)
-             / nullif(greatest(blocks_total, tuples_total), 0) || ' %')
-         from pg_stat_activity left join pg_stat_progress_create_index using (pid)
-         where pid = {pid} and state = 'active'
-           and query_start < now() - {LONG_WAIT} * interval '1 ms'",
+        "select concat_ws(', ', round(extract(epoch from now() - activity.query_start)) || ' s',
+           coalesce(build.phase, case activity.wait_event_type
+             when 'Lock' then 'still waiting' else 'still working' end),
+           100 * greatest(build.blocks_done, build.tuples_done)
+             / nullif(greatest(build.blocks_total, build.tuples_total), 0) || ' %')
+         from pg_stat_activity as activity
+         left join pg_stat_progress_create_index as build on build.pid = activity.pid
+         where activity.pid = {pid} and activity.state = 'active'
+           and activity.query_start < now() - {LONG_WAIT} * interval '1 ms'",
         pid,
         LONG_WAIT
     );

@@ -98,7 +98,7 @@ async fn have_standbys_passed(session: &mut Session, id: &str) -> Result<bool> {
     let query = sql!(
         "select not exists (
            select from (
-             select backend_xmin from pg_stat_get_wal_senders() as sender,
+             select backend.backend_xmin from pg_stat_get_wal_senders() as sender,
                pg_stat_get_activity(sender.pid) as backend
              where backend.datid is null
              union all

@@ -76,7 +76,11 @@ impl Journal {
                 .extend(record::run_event(id, &self.done));
             let error = error.or(self.write_events(session).await.err());
             let mut store = Store::open(session).await?;
-            store.finish_run(id, steps, error.as_ref()).await
+            let record = store.finish_run(id, steps, error.as_ref()).await?;
+            if let Err(error) = store.create_visibility_maps().await {
+                tracing::debug!(%error, "could not vacuum inboxd's own tables");
+            }
+            Ok::<_, Error>(record)
         };
         let recorded = recorded.await;
         recorded.map_err(|error| match record::summarize(&self.done) {

@@ -1,7 +1,7 @@
 //! The refusals and warnings that come before `inboxd adopt` changes anything.
 
 use super::*;
-use crate::support::{Database, scenario::attempt_on};
+use crate::support::{Database, Server, scenario::attempt_on};
 
 /// The rest of `create table t`, and a part of the reason for its refusal.
 const REFUSALS: &[(&str, &str)] = &[
@@ -169,6 +169,10 @@ async fn the_dry_run_opens_with_the_conflict_target_the_recommendation_and_the_a
     };
     let flags = ["--retention=30d", "--watch=1m"];
     let text = dry_run(&flags).await.success().stdout;
+    let locks =
+        "select format('under %s messages', current_setting('max_locks_per_transaction')::int
+        * current_setting('max_connections')::int)";
+    let lock_limit: String = scenario.admin.value(locks).await;
     let parts = [
         "Before you adopt the table",
         "`on conflict (message_id)` fails",
@@ -184,7 +188,7 @@ async fn the_dry_run_opens_with_the_conflict_target_the_recommendation_and_the_a
         "inbox_pkey",
         "`inboxd adopt --undo --inbox public.inbox`",
         "39 index lookups",
-        "under 12800 messages",
+        &lock_limit,
         "Reasons for the recommendation",
     ];
     let places = parts.map(|part| text.find(part).unwrap_or_else(|| panic!("{part}: {text}")));
@@ -280,7 +284,9 @@ async fn a_warning_needs_a_reason_in_the_table_or_its_statistics() {
 #[tokio::test]
 #[ignore = "slow"]
 async fn the_dry_run_foresees_the_warning_about_a_lock_table_that_is_too_small() {
-    let scenario = table_with_a_message().await;
+    let scenario = Scenario::on(Server::start(&[("max_locks_per_transaction", "64")])).await;
+    scenario.app.execute(TABLE).await;
+    assert_eq!(scenario.deliver(1).await, Ok(1));
     let indexes = "create index on inbox (topic); create index on inbox (done_at)";
     scenario.app.execute(indexes).await;
 

@@ -381,6 +381,30 @@ async fn a_publication_follows_the_table_in_both_directions() {
 }
 
 #[tokio::test]
+async fn a_table_that_a_publication_excludes_is_refused_in_both_directions() {
+    let scenario = table_with_a_message().await;
+    if scenario.admin.lacks("a publication's exception", 19).await {
+        return;
+    }
+    let exclude = "create publication feed for all tables except (table inbox)";
+    for command in [&["adopt"][..], &["adopt", "--undo"]] {
+        scenario.admin.execute(exclude).await;
+        let before = scenario.admin.schema(&[]).await;
+        for flag in ["--dry-run", "--yes"] {
+            let arguments = [command, &[flag]].concat();
+            let refusal = scenario.inboxd(&arguments).run().await;
+            assert_eq!(refusal.code, Some(1), "{refusal:?}");
+            let text = refusal.stdout + &refusal.stderr;
+            assert!(text.contains("feed is for all tables except"), "{text}");
+        }
+        assert_eq!(scenario.admin.schema(&[]).await, before);
+
+        scenario.admin.execute("drop publication feed").await;
+        scenario.ok(&[command, &["--yes"]].concat()).await;
+    }
+}
+
+#[tokio::test]
 #[ignore = "slow"]
 async fn an_undo_does_not_read_the_old_rows_while_no_other_partition_has_any() {
     let scenario = table_with_a_message().await;

@@ -264,6 +264,10 @@ async fn the_watch_knows_each_statement_harms_none_and_is_removed_by_a_run() {
             "ctid",
         ),
     ] {
+        // PostgreSQL 19 does not let a session turn this setting off.
+        if statement.contains("standard_conforming") && scenario.admin.major_version().await >= 19 {
+            continue;
+        }
         let prepare = "prepare cleanup as delete from only inbox where ctid = '(9,9)'";
         let mut session = scenario.app.connect().await;
         if statement.starts_with("execute") {

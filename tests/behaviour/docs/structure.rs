@@ -81,3 +81,36 @@ async fn each_catalog_query_runs_in_psql_as_it_stands() {
         assert!(result.is_ok(), "{file:?}: {result:?}");
     }
 }
+
+/// PostgreSQL 19 added the column `attnum` to `pg_stats`, which made that name ambiguous. Here each
+/// view gains every word of the query as a column, with a type that no operator accepts.
+#[tokio::test]
+async fn no_catalog_query_breaks_when_a_system_view_gains_a_column() {
+    let scenario = Scenario::inbox().await;
+    let mut failures = Vec::new();
+    for file in files("sql/catalog", "sql") {
+        let query = fs::read_to_string(&file).unwrap();
+        let script = format!(
+            r"create temporary table words as
+                select distinct word[1]::name
+                from regexp_matches($query${query}$query$, '\m[a-z]\w*', 'g') as word;
+              select format('create temporary view %I as select %s from pg_catalog.%1$I', relname,
+                string_agg(case
+                  when attname is null then format('null::point as %I', word)
+                  when atttypid = 'anyarray'::regtype then format('%I::text', word)
+                  else quote_ident(word)
+                end, ', '))
+              from pg_class
+              join words on word <> relname
+              left join pg_attribute on attrelid = pg_class.oid and attname = word
+              where relkind = 'v' and relnamespace = 'pg_catalog'::regnamespace
+                and relname in (table words)
+              group by relname \gexec
+              {query}"
+        );
+        if let Err(error) = scenario.admin.psql(&script).await {
+            failures.push(format!("{}: {error}", file.display()));
+        }
+    }
+    assert!(failures.is_empty(), "{}", failures.join("\n"));
+}

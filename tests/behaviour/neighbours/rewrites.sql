@@ -23,7 +23,7 @@ alter table inbox alter message_id type uuid using message_id::text::uuid
 
 alter table inbox set unlogged; alter table inbox set logged
 -- refused: not supported for partitioned tables
--- refused only by: 18
+-- refused only by: 18, 19
 
 alter table {partition} set unlogged; alter table {partition} set logged
 

@@ -100,7 +100,11 @@ impl Database {
     /// The output of `pg_dump`, which must succeed.
     pub(crate) async fn dump(&self, flags: &[&str]) -> String {
         // An older `pg_dump` refuses a newer server.
-        let output = tokio::process::Command::new(programs().join("pg_dump"))
+        self.output_of(&programs().join("pg_dump"), flags).await
+    }
+
+    async fn output_of(&self, program: &std::path::Path, flags: &[&str]) -> String {
+        let output = tokio::process::Command::new(program)
             .args(flags)
             .arg(&self.url)
             .output()
@@ -111,7 +115,13 @@ impl Database {
 
     /// The definitions of all objects, to compare them.
     pub(crate) async fn schema(&self, flags: &[&str]) -> String {
-        let dump = self.dump(&[&["--schema-only"], flags].concat()).await;
+        // `tests/setup` installs this substitute for a server that comes without `pg_dump`.
+        let mut program = programs().join("describe_schema");
+        if !program.exists() {
+            program = programs().join("pg_dump");
+        }
+        let flags = [&["--schema-only"], flags].concat();
+        let dump = self.output_of(&program, &flags).await;
         dump.split_inclusive('\n')
             .filter(|line| !line.starts_with('\\'))
             .collect()

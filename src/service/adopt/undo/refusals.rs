@@ -231,6 +231,7 @@ fn check_dependent(Dependent { kind, name }: &Dependent) -> Option<Finding> {
         DependentKind::IncomingForeignKey => format!("the foreign key {name} references the inbox"),
         DependentKind::View => format!("the view {name} depends on the inbox"),
         DependentKind::Rule | DependentKind::User => format!("{name} depends on the inbox"),
+        DependentKind::PublicationException => return Some(refusals::publication_exception(name)),
         // These prevent an adoption only.
         DependentKind::PartialConstraint
         | DependentKind::PartitionTrigger

@@ -99,8 +99,9 @@ impl Deadline<'_> {
     /// migration waits for it, or when it waits for a page that an open cursor has pinned. A freeze
     /// does that, and `lock_timeout` does not end such a wait.
     async fn wait_until_lost(&self) {
+        // PostgreSQL 19 has renamed the wait event BufferPin to BufferCleanup.
         let yield_or_check_activity = sql!(
-            "case when {yields} and (wait_event_type = 'BufferPin' or exists (
+            "case when {yields} and (wait_event in ('BufferPin', 'BufferCleanup') or exists (
                select from pg_locks as waiting
                where not granted and mode in ('ShareLock', 'ShareRowExclusiveLock', 'ExclusiveLock',
                  'AccessExclusiveLock') and locktype = 'relation'

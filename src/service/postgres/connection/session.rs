@@ -3,7 +3,7 @@
 //! A whole transaction is sent as one query string, so a lost response or a cancelled task never
 //! leaves a transaction open. Every wait has a timeout.
 
-use std::{collections::HashMap, time::Duration};
+use std::{collections::HashMap, sync::Once, time::Duration};
 
 use chrono::{DateTime, Utc};
 use serde::{Deserialize, de::DeserializeOwned};
@@ -29,6 +29,8 @@ use crate::service::{
 
 /// Earlier versions cannot detach a partition concurrently.
 const OLDEST_POSTGRESQL: u32 = 14;
+
+const NEWEST_TESTED_POSTGRESQL: u32 = 19;
 
 pub(crate) struct Session {
     /// The connection is dropped, leaving `None`, when a statement gets no response.
@@ -321,12 +323,23 @@ async fn connect(options: &mut PgConnectOptions) -> sqlx::Result<Link> {
     }
 }
 
+/// Refuses a server that is too old. One that is too new gets a line in the log, once per process.
 fn require_supported(major_version: Option<u32>) -> Result<()> {
+    static UNTESTED: Once = Once::new();
     match major_version {
         Some(version @ ..OLDEST_POSTGRESQL) => Err(Error::refused(
             format!("the server runs PostgreSQL {version}, which inboxd does not support"),
             format!("Upgrade it to PostgreSQL {OLDEST_POSTGRESQL} or later"),
         )),
+        Some(version) if version > NEWEST_TESTED_POSTGRESQL => {
+            UNTESTED.call_once(|| {
+                tracing::warn!(
+                    "the server runs PostgreSQL {version}, but this version of inboxd was tested \
+                     only up to PostgreSQL {NEWEST_TESTED_POSTGRESQL}. Look for a newer inboxd"
+                );
+            });
+            Ok(())
+        }
         Some(_) | None => Ok(()),
     }
 }
@@ -339,5 +352,20 @@ mod tests {
     fn a_server_before_postgresql_14_is_refused() {
         assert!(require_supported(Some(13)).is_err());
         assert!(require_supported(Some(14)).is_ok());
+    }
+
+    #[test]
+    fn a_server_that_is_newer_than_the_tested_ones_is_accepted_with_one_line_in_the_log() {
+        let log = tempfile::NamedTempFile::new().unwrap();
+        let subscriber = tracing_subscriber::fmt().with_writer(log.reopen().unwrap());
+        tracing::subscriber::with_default(subscriber.finish(), || {
+            for version in [19, 20, 20] {
+                assert!(require_supported(Some(version)).is_ok());
+            }
+        });
+
+        let text = std::fs::read_to_string(log.path()).unwrap();
+        assert_eq!(text.lines().count(), 1, "{text}");
+        assert!(text.contains("runs PostgreSQL 20"), "{text}");
     }
 }

@@ -225,6 +225,19 @@ impl<'a> Store<'a> {
         self.session.execute(&script).await
     }
 
+    /// Vacuums the tables that have rows but no visibility map. From PostgreSQL 19 on, reading a
+    /// full page creates that map, so on a full disk a run could not read its own records.
+    pub(crate) async fn create_visibility_maps(&mut self) -> Result<()> {
+        let query = schema::select_without_visibility_map_sql();
+        let tables: Vec<QualifiedName> = self.read_value(query).await?;
+        if tables.is_empty() {
+            return Ok(());
+        }
+        let vacuum = sql!("vacuum (skip_locked, truncate off) {tables}", tables);
+        let script = Script::new(self.role.clone(), vec![Part::Standalone(vacuum)]);
+        self.session.execute(&script).await
+    }
+
     /// Tests whether a commit with the default `synchronous_commit` finishes within `limit`. Fails
     /// only if the database is unreachable.
     pub(crate) async fn can_commit(&mut self, limit: Duration) -> Result<bool> {

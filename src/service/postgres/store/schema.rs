@@ -173,3 +173,19 @@ fn grant_access_sql(role: &Identifier, access: Access) -> Sql {
         last_privilege,
     )
 }
+
+/// The query for the tables that have pages but no visibility map, from PostgreSQL 19 on.
+pub(super) fn select_without_visibility_map_sql() -> Sql {
+    sql!(
+        "select array(
+           select oid::regclass from pg_class
+           where current_setting('server_version_num')::int >= 190000
+             and relnamespace = 'inboxd'::regnamespace and relname = any (array[{tables}])
+             and exists (
+               select from unnest(array[oid, reltoastrelid]) as heap
+               where pg_relation_size(heap) > 0 and pg_relation_size(heap, 'vm') = 0
+             )
+         )",
+        tables = TABLES.to_vec()
+    )
+}

@@ -88,10 +88,11 @@ fn limit_finalize_wait_sql(inbox: &Inbox, target: &Target) -> Sql {
     let is_searched = inbox.guard.is_some() && !is_covered;
     sql!(
         "select set_config('statement_timeout', {timeout}::text, true)
-         from pg_inherits, pg_stat_activity
-         where inhrelid = {partition}::regclass and datname = current_database()
-           and pid <> pg_backend_pid() and backend_xmin is not null
-           and (age(backend_xmin) >= age(pg_inherits.xmin) or {is_searched})",
+         from pg_inherits, pg_stat_activity as activity
+         where pg_inherits.inhrelid = {partition}::regclass
+           and activity.datname = current_database()
+           and activity.pid <> pg_backend_pid() and activity.backend_xmin is not null
+           and (age(activity.backend_xmin) >= age(pg_inherits.xmin) or {is_searched})",
         timeout = lock_limits::short_timeout(inbox),
         partition = target.partition.quoted(),
         is_searched,
