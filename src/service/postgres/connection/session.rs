@@ -3,7 +3,12 @@
 //! A whole transaction is sent as one query string, so a lost response or a cancelled task never
 //! leaves a transaction open. Every wait has a timeout.
 
-use std::{collections::HashMap, sync::Once, time::Duration};
+use std::{
+    collections::HashMap,
+    ops::{Deref, DerefMut},
+    sync::Once,
+    time::Duration,
+};
 
 use chrono::{DateTime, Utc};
 use serde::{Deserialize, de::DeserializeOwned};
@@ -41,12 +46,15 @@ pub(crate) struct Session {
     prepared: HashMap<Sql, Identifier>,
     /// `None` for a session that has not waited for a slot, such as that of an API request.
     pub(super) slot: Option<ConnectionSlot>,
-    /// If set, a statement is cancelled when it holds up a migration, or waits for a cursor: see
-    /// `deadline.rs`.
-    pub(crate) yields_to_migrations: bool,
+    /// Set only while a [`Yielding`] exists.
+    yields_to_migrations: bool,
     pub(crate) wait_log: Option<WaitLog>,
     pub(crate) backend: Backend,
 }
+
+/// A session whose statements are cancelled when they hold up a migration, or wait for a cursor:
+/// see `deadline.rs`. The session returns to its usual behaviour when this is dropped.
+pub(crate) struct Yielding<'a>(&'a mut Session);
 
 /// The row of `sql/catalog/session.sql`.
 #[derive(Debug, Default, Deserialize)]
@@ -95,6 +103,13 @@ impl Session {
     /// or wait for long.
     pub(crate) fn try_long_slot(&mut self) -> bool {
         self.slot.as_mut().is_some_and(ConnectionSlot::try_extend)
+    }
+
+    /// Returns this session for scans of whole partitions. Inserts would queue behind a migration
+    /// that waits for such a scan.
+    pub(crate) fn yielding_to_migrations(&mut self) -> Yielding<'_> {
+        self.yields_to_migrations = true;
+        Yielding(self)
     }
 
     /// Disconnects, which frees the session's locks, and gives its slot to the next in line.
@@ -307,6 +322,26 @@ impl Session {
         let rows = result?;
         // A null or a row without columns cannot be decoded, and counts as no value.
         Ok(rows.last().and_then(|row| row.try_get_unchecked(0).ok()))
+    }
+}
+
+impl Deref for Yielding<'_> {
+    type Target = Session;
+
+    fn deref(&self) -> &Session {
+        self.0
+    }
+}
+
+impl DerefMut for Yielding<'_> {
+    fn deref_mut(&mut self) -> &mut Session {
+        self.0
+    }
+}
+
+impl Drop for Yielding<'_> {
+    fn drop(&mut self) {
+        self.0.yields_to_migrations = false;
     }
 }
 

@@ -88,17 +88,19 @@ pub(crate) async fn apply(session: &mut Session, action: &Action, inbox: &Inbox)
         inbox,
     };
 
-    session.yields_to_migrations = properties.reads_whole_partitions;
-    let result = retries::while_busy(
+    let session = if properties.reads_whole_partitions {
+        &mut *session.yielding_to_migrations()
+    } else {
+        session
+    };
+    retries::while_busy(
         session,
         &work,
         &inbox.parent,
         properties.waits_for,
         properties.retries,
     )
-    .await;
-    session.yields_to_migrations = false;
-    result
+    .await
 }
 
 struct Work<'a> {

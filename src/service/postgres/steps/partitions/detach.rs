@@ -47,12 +47,9 @@ pub(crate) async fn apply(session: &mut Session, inbox: &Inbox, target: &Target)
     let mut checks = vec![lock_limits::yield_to_dump_sql(partition, &parent.name)];
     checks.extend(check_removal_sql(partition, inbox, Expected::Attached));
     checks.push(partitions::begin_removal_sql(inbox, partition));
-    // The check of `keep_while` reads the partition. Inserts would queue behind a migration that
-    // waits.
-    session.yields_to_migrations = true;
-    let checked = lock_limits::execute(session, inbox, Part::Transaction(checks)).await;
-    session.yields_to_migrations = false;
-    checked?;
+    // The check of `keep_while` reads the whole partition.
+    let checks = Part::Transaction(checks);
+    lock_limits::execute(&mut session.yielding_to_migrations(), inbox, checks).await?;
 
     let detach = detach_sql(inbox, target);
     let part = if lock_limits::needs_plain_detach(parent) {

@@ -36,10 +36,7 @@ pub(crate) async fn require_room_for_filter(session: &mut Session, inbox: &Inbox
         return Ok(());
     }
 
-    // The trial scans whole partitions. Inserts would queue behind a migration that waits for it.
-    session.yields_to_migrations = true;
-    let result = filter::try_rebuild(session, inbox).await;
-    session.yields_to_migrations = false;
+    let result = filter::try_rebuild(&mut session.yielding_to_migrations(), inbox).await;
     result.map_err(|error| {
         error
             .context("a trial build of the new duplicate filter failed")
