@@ -13,7 +13,7 @@ use crate::service::{
     plan::{Phase, Step},
     postgres::{
         Event, EventKind, History, Session, Sql, Store,
-        store::{doubled, events, inboxes, partitions},
+        store::{doubled, events, inboxes, partitions, runs},
     },
 };
 
@@ -106,7 +106,8 @@ pub(crate) async fn store_observation(
 
     // A clock that is ahead would make recent events look old enough to delete.
     if observation.conditions().clocks_agree {
-        store.write(vec![events::prune_sql()]).await?;
+        let prune = vec![events::prune_sql(), runs::prune_sql()];
+        store.write(prune).await?;
     }
     Ok(())
 }

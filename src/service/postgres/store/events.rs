@@ -10,7 +10,8 @@ use crate::service::{
     postgres::{Sql, sql},
 };
 
-const HISTORY_DAYS: u32 = 90;
+/// How long events and runs are kept.
+pub(super) const HISTORY_DAYS: u32 = 90;
 
 /// The actor of the events that inboxd causes by itself.
 const OWN_NAME: &str = "inboxd";
@@ -162,12 +163,10 @@ pub(super) fn select_sql(inbox: Option<&QualifiedName>, before: Option<i64>, lim
     )
 }
 
-/// Deletes old events and runs. The last run stays, so that its id is not used again.
+/// Deletes old events.
 pub(crate) fn prune_sql() -> Sql {
     sql!(
-        "delete from inboxd.events where at < now() - {HISTORY_DAYS} * interval '1 day';
-         delete from inboxd.runs where started_at < now() - {HISTORY_DAYS} * interval '1 day'
-           and id < (select max(id) from inboxd.runs)",
+        "delete from inboxd.events where at < now() - {HISTORY_DAYS} * interval '1 day'",
         HISTORY_DAYS
     )
 }

@@ -4,6 +4,7 @@ use chrono::{DateTime, Utc};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
+use super::events::HISTORY_DAYS;
 use crate::service::{
     error::Error,
     inbox::Inbox,
@@ -104,6 +105,15 @@ pub(super) fn finish_sql(id: i64, steps: &[StepRecord], error: Option<&Error>) -
         id,
         steps = Sql::json(&steps),
         error = error.map(Sql::json),
+    )
+}
+
+/// Deletes old runs. The last run stays, so that its id is not used again.
+pub(crate) fn prune_sql() -> Sql {
+    sql!(
+        "delete from inboxd.runs where started_at < now() - {HISTORY_DAYS} * interval '1 day'
+           and id < (select max(id) from inboxd.runs)",
+        HISTORY_DAYS
     )
 }
 
