@@ -119,6 +119,19 @@ impl PartitionMarker {
         }
     }
 
+    /// Every comment with which a partition may be removed. A removal compares them as texts.
+    pub(crate) fn removable_comments() -> Vec<String> {
+        // This names all fields, so that a new one does not compile until it is considered here.
+        let without_holds = |is_damaged| Self {
+            holds: BTreeMap::new(),
+            is_damaged,
+        };
+        vec![
+            without_holds(false).to_comment(),
+            without_holds(true).to_comment(),
+        ]
+    }
+
     /// Parses the comment of a partition. The bare marker means no holds and no damage.
     pub(crate) fn parse(comment: &str) -> Option<Self> {
         if comment == MARKER {

@@ -163,3 +163,22 @@ async fn a_pause_is_stored_at_once_and_only_the_command_waits_for_the_active_run
     assert!(patient.ended().await.success());
     eventually("no run", async || (!is_run_active().await).then_some(())).await;
 }
+
+/// The trigger on a partition, inboxd and the check before a removal must agree on its comment.
+#[tokio::test]
+async fn a_truncated_partition_keeps_its_hold_and_is_removed_without_one() {
+    let scenario = Scenario::inbox_with(&["--retention=1d", "--removal-delay=0s"]).await;
+    scenario.live_days(1).await;
+    assert_eq!(scenario.deliver(2).await, Ok(1));
+    scenario.ok(&["hold", "2027-03-02"]).await;
+    let held = "inbox_2027_03_02";
+    let truncate = format!("truncate {FIRST_PARTITION}, {held}");
+    scenario.admin.execute(&truncate).await;
+
+    for _ in 0..3 {
+        scenario.skip_days(1);
+        scenario.inboxd(&["run"]).run().await;
+    }
+    assert!(!scenario.exists(FIRST_PARTITION).await);
+    assert!(scenario.is_attached(held).await);
+}

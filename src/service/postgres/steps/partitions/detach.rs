@@ -117,6 +117,7 @@ pub(super) fn check_removal_sql(
         partition,
         partition_name = partition.quoted(),
         inbox_name = inbox.name().quoted(),
+        removable_comments = marker::PartitionMarker::removable_comments(),
         policy = marker::encode(&inbox.stored),
         pause_lock = PAUSE_LOCK,
         is_attached = expected == Expected::Attached,
