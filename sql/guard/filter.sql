@@ -12,9 +12,9 @@ select set_config('work_mem', greatest(
 ) / 1024 || 'kB', true);
 
 insert into {filter} (bucket, fingerprints)
-select bucket, together
+select bucket, new_bucket
 from (
-  select bucket, {added}
+  select bucket, {added_fingerprints}
   from (
     select (hash & {last_bucket})::integer, inbox_day, substring(int8send(hash) for 4)
     from (select {hash} as hash, inbox_day from {inbox} as stored where {is_added}) as messages
@@ -25,11 +25,11 @@ from (
 ) as new
 -- With `offset 0`, the previous filter is read bucket by bucket, and is neither hashed nor sorted.
 cross join lateral (
-  select {together} as together
+  select {new_bucket} as new_bucket
   from (
-    select {segments}
+    select {new_segments}
     from (
-      {kept}
+      {kept_segments}
     ) as kept
     offset 0
   ) as segments
@@ -37,11 +37,11 @@ cross join lateral (
 ) as copied
 where case
   when bucket is null then false  -- a key with a null has no hash, and is never a duplicate
-  when octet_length(together) >= 7600 then false  -- a row must fit into a page
+  when octet_length(new_bucket) >= 7600 then false  -- a row must fit into a page
   when not {is_throttled} or bucket = 0 or bucket % 1024 > 0 then true
   -- Throttle the build to about 25 MB/s, because a burst of WAL delays every other commit. This
   -- bucket stands for the last 1,024, each of which has about 60 bytes of overhead.
-  else pg_sleep((octet_length(together) + 60) * 1024 / 25e6) is not null
+  else pg_sleep((octet_length(new_bucket) + 60) * 1024 / 25e6) is not null
 end;
 
 create index on {filter} (bucket);

@@ -288,11 +288,11 @@ fn create_and_fill_sql(
         inbox = guard.parent.name,
         hash = key_sql::hash(&guard.key, &stored_key, guard.state.seed),
         is_added = segment_sql::days_sql(from, next.until),
-        added = segment_sql::added(next, from),
+        added_fingerprints = segment_sql::added_fingerprints(next, from),
         last_bucket = next.buckets - 1,
-        kept = kept_sql(&guard.names, base, next),
-        segments = segment_sql::segments(next, from),
-        together = segment_sql::together(next),
+        kept_segments = kept_sql(&guard.names, base, next),
+        new_segments = segment_sql::new_segments(next, from),
+        new_bucket = segment_sql::new_bucket(next),
         is_throttled = next.is_throttled,
     ));
     statements
@@ -306,12 +306,12 @@ fn kept_sql(names: &ObjectNames, base: Option<&Filter>, next: &NextFilter) -> Sq
     };
     let read_bucket = |bucket: Sql| {
         sql!(
-            "select {kept} from (
+            "select {kept_segments} from (
                select fingerprints, array[{ends}] as ends
                from {base} as base where base.bucket = {bucket} offset 0
              ) as known",
-            kept = segment_sql::kept(next),
-            ends = segment_sql::read_ends(base.segments.len()),
+            kept_segments = segment_sql::kept_segments(next),
+            ends = segment_sql::segment_ends(base.segments.len()),
             base = names.filter(base.number),
             bucket,
         )
@@ -331,8 +331,8 @@ fn kept_sql(names: &ObjectNames, base: Option<&Filter>, next: &NextFilter) -> Sq
         last_bucket_of_base,
         buckets = next.buckets,
         sources = base.buckets / next.buckets,
-        joined = segment_sql::joined(next),
-        without_repeats = segment_sql::without_repeats(next),
+        merged_segments = segment_sql::merged_segments(next),
+        distinct_segments = segment_sql::distinct_segments(next),
     )
 }
 
@@ -449,5 +449,54 @@ impl Scanner {
     ) -> Result<T> {
         let as_json = sql!("select to_json(({query}))", query);
         session.fetch_json(&self.role, as_json, self.limit).await
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::service::{
+        fixtures::{Facts, day},
+        inbox::Bound,
+    };
+
+    fn without_comments_and_spaces(sql: &str) -> String {
+        sql.lines()
+            .filter_map(|line| line.split("--").next())
+            .flat_map(str::split_whitespace)
+            .collect()
+    }
+
+    #[test]
+    fn a_nightly_build_sends_the_statement_of_the_example() {
+        let inbox = Facts::guarded().inbox();
+        let guard = Guard::new(&inbox, inbox.guard.clone().unwrap());
+        let segment = |until| Segment {
+            from: Bound::Min,
+            until: day(until),
+            messages: 0,
+            copies: 0,
+        };
+        let base = Filter {
+            buckets: 1_024,
+            segments: vec![segment(18), segment(19)],
+            ..inbox.filter().unwrap().clone()
+        };
+        let next = NextFilter {
+            kept: vec![1],
+            segments: vec![segment(19), segment(20)],
+            until: day(20),
+            buckets: 1_024,
+            is_throttled: true,
+        };
+
+        let statements = create_and_fill_sql(&guard, 2, Some(&base), &next, Some(day(19)));
+        let actual = Sql::join(statements, ";\n").to_string();
+        let example = without_comments_and_spaces(include_str!("filter_example.sql"));
+        assert!(example.starts_with("insertinto"));
+        assert!(
+            without_comments_and_spaces(&actual).contains(&example),
+            "{actual}"
+        );
     }
 }

@@ -1,10 +1,11 @@
 //! The expressions in `sql/guard/filter.sql` that take a bucket apart into its segments, and put
-//! the new one together. `inbox/filter.rs` describes the layout of a bucket.
+//! the new one together. `inbox/filter.rs` describes the layout of a bucket, and
+//! `filter_example.sql` shows a whole statement.
 //!
-//! `fingerprints` is the old bucket, and `ends` is the array that [`read_ends`] makes of it. The
-//! segment at position 0 lies between the offsets `ends[1]` and `ends[2]`, and so on. The segment
-//! at position 0 of the new bucket is the column `segment_0`, and consists of `kept_0`, `added_0`
-//! or both.
+//! `fingerprints` is the old bucket, and `ends` is the array that [`segment_ends`] makes of it.
+//! The segment at position 0 lies between the offsets `ends[1]` and `ends[2]`, and so on. The
+//! segment at position 0 of the new bucket is the column `segment_0`, and consists of `kept_0`,
+//! `added_0` or both.
 
 use crate::service::{
     inbox::{Day, Identifier, NextFilter},
@@ -22,7 +23,7 @@ pub(super) fn days_sql(from: Option<Day>, until: Day) -> Sql {
 }
 
 /// Returns the elements of `ends` for a bucket with this many segments.
-pub(super) fn read_ends(segments: usize) -> Vec<Sql> {
+pub(super) fn segment_ends(segments: usize) -> Vec<Sql> {
     let stored_ends = to_i64(segments) - 1;
     let offset_from_back = |ends: i64| {
         let bytes = ends * BYTES_PER_END;
@@ -42,7 +43,7 @@ pub(super) fn read_ends(segments: usize) -> Vec<Sql> {
 }
 
 /// Returns a column for each segment that the next filter keeps.
-pub(super) fn kept(next: &NextFilter) -> Vec<Sql> {
+pub(super) fn kept_segments(next: &NextFilter) -> Vec<Sql> {
     let select = |(position, &old_position)| {
         sql!(
             "substring(fingerprints from {start} + 1 for {length}) as {kept}",
@@ -54,15 +55,15 @@ pub(super) fn kept(next: &NextFilter) -> Vec<Sql> {
     next.kept.iter().enumerate().map(select).collect()
 }
 
-/// Returns the aggregates that join each kept segment of several buckets.
-pub(super) fn joined(next: &NextFilter) -> Vec<Sql> {
-    let join = |kept: Sql| sql!("string_agg({kept}, '') as {kept}", kept);
-    kept_columns(next).map(join).collect()
+/// Returns the aggregates that merge each kept segment of several buckets.
+pub(super) fn merged_segments(next: &NextFilter) -> Vec<Sql> {
+    let merge = |kept: Sql| sql!("string_agg({kept}, '') as {kept}", kept);
+    kept_columns(next).map(merge).collect()
 }
 
-/// Returns each joined segment without the copies that an earlier split has made. A fingerprint
+/// Returns each merged segment without the copies that an earlier split has made. A fingerprint
 /// that is in two segments stays in both: its key was delivered again, and outlives the older one.
-pub(super) fn without_repeats(next: &NextFilter) -> Vec<Sql> {
+pub(super) fn distinct_segments(next: &NextFilter) -> Vec<Sql> {
     let select = |kept: Sql| {
         sql!(
             "(select coalesce(string_agg(distinct substring({kept} from start for 4), ''), '')
@@ -74,7 +75,7 @@ pub(super) fn without_repeats(next: &NextFilter) -> Vec<Sql> {
 }
 
 /// Returns a column for each segment that gets messages, which are those since the day `from`.
-pub(super) fn added(next: &NextFilter, from: Option<Day>) -> Vec<Sql> {
+pub(super) fn added_fingerprints(next: &NextFilter, from: Option<Day>) -> Vec<Sql> {
     let positions = (0..next.segments.len()).filter(|&position| is_added_to(next, position, from));
     let select = |position: usize| {
         let previous = next.segments[..position].last();
@@ -88,7 +89,7 @@ pub(super) fn added(next: &NextFilter, from: Option<Day>) -> Vec<Sql> {
 }
 
 /// Returns a column for each segment of the new bucket.
-pub(super) fn segments(next: &NextFilter, from: Option<Day>) -> Vec<Sql> {
+pub(super) fn new_segments(next: &NextFilter, from: Option<Day>) -> Vec<Sql> {
     let select = |position| {
         let kept = (position < next.kept.len()).then(|| column("kept", position));
         let added = is_added_to(next, position, from).then(|| column("added", position));
@@ -102,7 +103,7 @@ pub(super) fn segments(next: &NextFilter, from: Option<Day>) -> Vec<Sql> {
 }
 
 /// Returns the new bucket: its segments, and the end of each but the last.
-pub(super) fn together(next: &NextFilter) -> Sql {
+pub(super) fn new_bucket(next: &NextFilter) -> Sql {
     let segments: Vec<Sql> = (0..next.segments.len())
         .map(|position| column("segment", position))
         .collect();
