@@ -151,177 +151,187 @@ async fn statements_that_pg_stat_statements_remembers_count_only_while_they_are_
     statements_in_use_are_refused(setup, None).await;
 }
 
-#[tokio::test]
-async fn the_watch_knows_each_statement_harms_none_and_is_removed_by_a_run() {
-    let scenario = shared_table(Server::start(&[("max_prepared_transactions", "1")])).await;
+/// A watched table. The command has been killed and its lease extended, so that the watch does not
+/// depend on how often a busy machine lets the program run.
+async fn watched_table(server: Server) -> Scenario {
+    let scenario = shared_table(server).await;
     let others = "create table work (id int primary key); create table inbox2 (id int primary key);
-        create sequence numbers start 900;
         create function in_sql() returns void language sql as
             'insert into inbox values (gen_random_uuid()) on conflict (message_id) do nothing'";
     scenario.app.execute(others).await;
-    let before = scenario.admin.schema(&[]).await;
+
     let mut program = start_watch(&scenario, &["--ignore-statements"]).await;
-    // Another command leaves the watch of a running adoption alone.
-    scenario.inboxd(&["run"]).run().await;
-    // The lease must not depend on how often a busy machine lets the program run.
     program.process.kill().await.unwrap();
     scenario.admin.wait_for_end_of_inboxd().await;
     let renew = "select setval('inboxd_watch_deadline', 1e12::bigint)";
     scenario.app.execute(renew).await;
+    scenario
+}
 
-    let other_table = "insert into work select 1 from new on conflict (id) do update set id = 1";
-    let with_other_table =
-        format!("with new as ({INSERT} on conflict do nothing returning 1) {other_table};");
-    let many_rows = ", (gen_random_uuid(), '*')".repeat(500);
+/// Returns the kinds of statement that the watch has found, and makes it forget them.
+async fn take_findings(scenario: &Scenario) -> Vec<String> {
+    let found = "select array(select substr(sequencename, 14) from pg_sequences
+        where last_value = 'app'::regrole::bigint)";
+    let kinds: Vec<String> = scenario.app.value(found).await;
+    for kind in &kinds {
+        let forget = format!("select setval('inboxd_watch_{kind}', 1)");
+        scenario.app.execute(&forget).await;
+    }
+    kinds
+}
+
+/// Sends a statement in a new session, and returns what the watch has found.
+async fn findings_of(scenario: &Scenario, statement: &str) -> Vec<String> {
+    attempt(&scenario.app, statement).await.unwrap();
+    take_findings(scenario).await
+}
+
+#[tokio::test]
+async fn the_watch_finds_each_statement_that_would_break() {
+    let scenario = watched_table(Server::start(&[])).await;
     let many_inserts = format!("{INSERT};").repeat(100);
-    for (statement, kind) in [
-        (with_other_table.repeat(50), ""),
-        (with_other_table.repeat(53), ""),
-        (
-            format!(
-                "with new as ({INSERT}{many_rows}) insert into work select 1 where 1 in (1{})
-                 on conflict (id) do update set id = 1",
-                ", 1".repeat(3_000)
-            ),
-            "",
+    let long_insert = INSERT.replace(SECRET, &"x".repeat(9_000));
+
+    let conflict_targets = vec![
+        format!("{many_inserts} {INSERT} on conflict (message_id) do nothing; {many_inserts}"),
+        format!("{long_insert} on conflict (message_id) do nothing"),
+        format!("{INSERT} ON CONFLICT ON CONSTRAINT inbox_pkey DO NOTHING"),
+        format!(
+            "do $$ declare new record; begin
+                for new in {INSERT} returning topic loop end loop;
+                for new in {INSERT} on conflict (message_id) do nothing returning topic
+                loop end loop;
+            end $$"
         ),
-        (
-            format!("{many_inserts} {INSERT} on conflict (message_id) do nothing; {many_inserts}"),
-            "conflict_target",
-        ),
-        (format!("{many_inserts} {UPSERT}"), "upsert"),
-        (
-            format!("{INSERT} returning */*driver='pgx'*/"),
-            "returning_star",
-        ),
-        (
-            format!(
-                "do $$ declare new record; begin
-                    for new in {INSERT} returning topic loop end loop;
-                    for new in {INSERT} on conflict (message_id) do nothing returning topic
-                    loop end loop;
-                end $$"
-            ),
-            "conflict_target",
-        ),
-        (
-            format!("set standard_conforming_strings = off; {INSERT} returning *"),
-            "returning_star",
-        ),
-        (
-            format!("/* it's */ {INSERT} returning * -- isn't it"),
-            "returning_star",
-        ),
-        (
-            format!("{INSERT} on conflict do nothing -- on conflict (id)"),
-            "",
-        ),
-        (
-            INSERT.replace(SECRET, "on conflict (id); delete from inbox where ctid"),
-            "",
-        ),
-        (
-            format!("{INSERT}; insert into inbox2 values (1) on conflict (id) do nothing"),
-            "",
-        ),
-        (
-            "delete from inbox where (tableoid, ctid) = (0, '(0,1)')".into(),
-            "",
-        ),
-        ("update inbox set topic = '' returning ctid".into(), ""),
-        (format!("begin; {INSERT}; prepare transaction 'x'"), ""),
-        (
-            format!("{INSERT} ON CONFLICT ON CONSTRAINT inbox_pkey DO NOTHING"),
-            "conflict_target",
-        ),
-        ("select in_sql()".into(), "conflict_target"),
-        (
-            INSERT.replace(SECRET, &"on conflict (ctid) ".repeat(50_000)),
-            "",
-        ),
-        (
-            format!(
-                "{} on conflict (message_id) do nothing",
-                INSERT.replace(SECRET, &"x".repeat(9_000))
-            ),
-            "conflict_target",
-        ),
-        (
-            "insert into postgres.public.inbox values (gen_random_uuid(), $$it's $5$$)
-            on conflict (message_id) do nothing returning 'x'"
-                .into(),
-            "conflict_target",
-        ),
-        (
-            r#"insert into"public"."inbox" select gen_random_uuid() on conflict("message_id")
-            do update set topic = ''"#
-                .into(),
-            "upsert",
-        ),
-        ("execute cleanup".into(), "ctid"),
-        (
-            "do $$ begin update inbox set topic = '' where ctid = '(9,9)'; end $$".into(),
-            "ctid",
-        ),
+        "select in_sql()".into(),
+        "insert into postgres.public.inbox values (gen_random_uuid(), $$it's $5$$)
+         on conflict (message_id) do nothing returning 'x'"
+            .into(),
+    ];
+    let upserts = vec![
+        format!("{many_inserts} {UPSERT}"),
+        r#"insert into"public"."inbox" select gen_random_uuid() on conflict("message_id")
+           do update set topic = ''"#
+            .into(),
+    ];
+    let stars = vec![
+        format!("{INSERT} returning */*driver='pgx'*/"),
+        format!("/* it's */ {INSERT} returning * -- isn't it"),
+    ];
+    let ctids = vec!["do $$ begin update inbox set topic = '' where ctid = '(9,9)'; end $$".into()];
+
+    for (kind, statements) in [
+        ("conflict_target", conflict_targets),
+        ("upsert", upserts),
+        ("returning_star", stars),
+        ("ctid", ctids),
     ] {
-        // PostgreSQL 19 does not let a session turn this setting off.
-        if statement.contains("standard_conforming") && scenario.admin.major_version().await >= 19 {
-            continue;
-        }
-        let prepare = "prepare cleanup as delete from only inbox where ctid = '(9,9)'";
-        let mut session = scenario.app.connect().await;
-        if statement.starts_with("execute") {
-            attempt_on(&mut session, prepare).await.unwrap();
-        }
-        attempt_on(&mut session, &statement).await.unwrap();
-        let seen = "select concat(string_agg(substr(sequencename, 14), ',')) from pg_sequences
-            where last_value = 'app'::regrole::bigint";
-        assert_eq!(
-            scenario.app.value::<String>(seen).await,
-            kind,
-            "{statement}"
-        );
-        if !kind.is_empty() {
-            scenario
-                .app
-                .execute(&format!("select setval('inboxd_watch_{kind}', 1)"))
-                .await;
-        } else if statement.contains("prepare transaction") {
-            scenario.app.execute("commit prepared 'x'").await;
+        for statement in statements {
+            let found = findings_of(&scenario, &statement).await;
+            assert_eq!(found, [kind], "{statement}");
         }
     }
 
-    // One session repeats an insert until it is passed over, and then sends a rare statement.
     let mut session = scenario.app.connect().await;
-    let count = "select last_value from inboxd_watch_inserts";
+    let prepare = "prepare cleanup as delete from only inbox where ctid = '(9,9)'";
+    attempt_on(&mut session, prepare).await.unwrap();
+    attempt_on(&mut session, "execute cleanup").await.unwrap();
+    assert_eq!(take_findings(&scenario).await, ["ctid"]);
+}
+
+#[tokio::test]
+async fn the_watch_understands_the_syntax_that_only_some_versions_have() {
+    let scenario = watched_table(Server::start(&[])).await;
+    let (statement, kind) = if scenario.admin.major_version().await >= 19 {
+        let select = format!("{INSERT} on conflict (message_id) do select returning topic");
+        (select, "conflict_target")
+    } else {
+        let star = format!("set standard_conforming_strings = off; {INSERT} returning *");
+        (star, "returning_star")
+    };
+    assert_eq!(findings_of(&scenario, &statement).await, [kind]);
+}
+
+#[tokio::test]
+async fn the_watch_ignores_statements_that_only_resemble_breaking_ones() {
+    let scenario = watched_table(Server::start(&[])).await;
+    let other_upsert = "on conflict (id) do update set id = 1";
+    let with_other_table = format!(
+        "with new as ({INSERT} on conflict do nothing returning 1) \
+         insert into work select 1 from new {other_upsert};"
+    );
+    let many_rows = ", (gen_random_uuid(), '*')".repeat(500);
+    let many_values = ", 1".repeat(3_000);
+
+    for statement in [
+        with_other_table.repeat(50),
+        with_other_table.repeat(53),
+        format!(
+            "with new as ({INSERT}{many_rows})
+             insert into work select 1 where 1 in (1{many_values}) {other_upsert}"
+        ),
+        format!("{INSERT} on conflict do nothing -- on conflict (id)"),
+        format!("{INSERT}; insert into inbox2 values (1) on conflict (id) do nothing"),
+        INSERT.replace(SECRET, "on conflict (id); delete from inbox where ctid"),
+        INSERT.replace(SECRET, &"on conflict (ctid) ".repeat(50_000)),
+        "delete from inbox where (tableoid, ctid) = (0, '(0,1)')".into(),
+        "update inbox set topic = '' returning ctid".into(),
+    ] {
+        let found = findings_of(&scenario, &statement).await;
+        assert_eq!(found, [""; 0], "{statement}");
+    }
+}
+
+#[tokio::test]
+async fn the_watch_finds_a_rare_statement_between_inserts_that_it_passes_over() {
+    let scenario = watched_table(Server::start(&[])).await;
+    let mut session = scenario.app.connect().await;
+    let count = "select coalesce(pg_sequence_last_value('inboxd_watch_inserts'), 0)";
     for (rare, kind) in [
         (format!("{INSERT} returning *"), "returning_star"),
         (UPSERT.into(), "upsert"),
     ] {
         eventually("an insert that is passed over", async || {
             let counted: i64 = scenario.app.value(count).await;
-            scenario
-                .app
-                .execute(&format!("select setval('inboxd_watch_{kind}', 1)"))
-                .await;
             for statement in [INSERT, &rare, INSERT, INSERT] {
                 attempt_on(&mut session, statement).await.unwrap();
             }
-            let is_seen = format!("select last_value > 1 from inboxd_watch_{kind}");
-            assert!(scenario.app.value::<bool>(&is_seen).await, "{rare}");
+            assert_eq!(take_findings(&scenario).await, [kind]);
             (scenario.app.value::<i64>(count).await < counted + 4).then_some(())
         })
         .await;
     }
+}
 
+#[tokio::test]
+async fn the_watch_harms_no_prepared_transaction_no_lastval_and_no_insert_after_damage() {
+    let scenario = watched_table(Server::start(&[("max_prepared_transactions", "1")])).await;
+    let prepare = format!("begin; {INSERT}; prepare transaction 'x'");
+    assert_eq!(findings_of(&scenario, &prepare).await, [""; 0]);
+    scenario.app.execute("commit prepared 'x'").await;
+
+    let sequence = "create sequence numbers start 900";
+    scenario.app.execute(sequence).await;
     let last = format!("select nextval('numbers'); {INSERT}; select 1 / (lastval() = 900)::int");
     scenario.app.execute(&last).await;
-    scenario
-        .app
-        .execute("drop sequence inboxd_watch_inserts")
-        .await;
-    assert_eq!(scenario.deliver(1).await, Ok(1));
 
+    let damage = "drop sequence inboxd_watch_inserts";
+    scenario.app.execute(damage).await;
+    assert_eq!(scenario.deliver(1).await, Ok(1));
+}
+
+#[tokio::test]
+async fn a_run_removes_a_watch_only_once_its_command_has_ended_even_if_it_is_damaged() {
+    let scenario = shared_table(Server::start(&[])).await;
+    let before = scenario.admin.schema(&[]).await;
+    let mut program = start_watch(&scenario, &[]).await;
+    scenario.inboxd(&["run"]).run().await;
+    assert!(is_watched(&scenario.admin).await);
+
+    program.process.kill().await.unwrap();
+    scenario.admin.wait_for_end_of_inboxd().await;
+    let damage = "drop sequence inboxd_watch_inserts";
+    scenario.app.execute(damage).await;
     scenario.inboxd(&["run"]).run().await;
     assert_eq!(scenario.admin.schema(&[]).await, before);
 }
