@@ -131,7 +131,7 @@ pub(crate) fn insert(tenant: u64, id: Uuid) -> String {
 }
 
 /// The first text between these two marks in the Citus section of docs/scaling.md.
-fn documented(start: &str, end: &str) -> &'static str {
+pub(crate) fn documented(start: &str, end: &str) -> &'static str {
     let page = include_str!("../../docs/scaling.md");
     let (_, section) = page.split_once("\n## Citus\n").unwrap();
     let (_, rest) = section.split_once(start).expect(start);

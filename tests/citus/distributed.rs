@@ -3,8 +3,8 @@
 use inboxd::consumer::{Inbox, Message, MessageId, Outcome};
 
 use crate::{
-    cluster::{Cluster, FIRST_PARTITION, TENANTS},
-    support::scenario::attempt,
+    cluster::{Cluster, FIRST_PARTITION, TENANTS, documented},
+    support::{scenario::attempt, succeeded},
 };
 
 #[tokio::test]
@@ -145,6 +145,7 @@ async fn maintenance_continues_after_the_outage_of_a_worker_and_after_a_rebalanc
     assert_eq!(status["status"], "failing");
     let worker = format!("127.0.0.1:{}", cluster.workers[0].port);
     assert!(status["problems"].to_string().contains(&worker), "{status}");
+    assert_eq!(cluster.problems().await, ["tenant_inbox: inserts fail"]);
 
     cluster.workers[0].resume();
     assert_eq!(cluster.run().await.done("drop"), [FIRST_PARTITION]);
@@ -158,5 +159,40 @@ async fn maintenance_continues_after_the_outage_of_a_worker_and_after_a_rebalanc
     cluster.live_days(1).await;
     assert!(!cluster.exists("tenant_inbox_2027_03_02").await);
     assert_eq!(cluster.deliver_to_all(id).await, Ok(0));
+    assert_eq!(cluster.problems().await, [""; 0]);
+}
+
+#[tokio::test]
+async fn the_recipe_changes_the_number_of_shards_and_keeps_messages_policy_and_holds() {
+    let cluster = Cluster::with_inbox().await;
+    let first = cluster.new_id();
+    assert_eq!(cluster.deliver_to_all(first).await, Ok(TENANTS));
+    let policy = ["policy", "--retention=3d", "--keep-while=tenant_id = 0"];
+    cluster.ok(&policy).await;
+    cluster.ok(&["hold", "2027-03-01", "--reason=audit"]).await;
+    // Only the hold keeps the first partition.
+    let finish = "delete from tenant_inbox where tenant_id = 0";
+    cluster.app.execute(finish).await;
+    cluster.live_days(6).await;
+    let before = cluster.status().await;
+
+    let recipe = documented("```sh\n", "```");
+    succeeded(cluster.shell(recipe, &[]).await);
+
+    let shards = "select from pg_dist_shard where logicalrelid = 'tenant_inbox'::regclass";
+    assert_eq!(attempt(&cluster.admin, shards).await, Ok(8));
+    let after = cluster.status().await;
+    assert!(before["inboxes"][0]["policy"].is_object(), "{before}");
+    assert_eq!(
+        after["inboxes"][0]["policy"],
+        before["inboxes"][0]["policy"]
+    );
+
+    cluster.live_days(3).await;
+    assert!(cluster.is_attached(FIRST_PARTITION).await);
+    assert!(!cluster.exists("tenant_inbox_2027_03_04").await);
+    assert!(cluster.is_attached("tenant_inbox_2027_03_17").await);
+    assert_eq!(cluster.deliver_to_all(first).await, Ok(1));
+    assert_eq!(cluster.deliver_to_all(cluster.new_id()).await, Ok(TENANTS));
     assert_eq!(cluster.problems().await, [""; 0]);
 }

@@ -301,6 +301,10 @@ async fn every_command_and_snippet_works() {
                 assert!(is_guide, "`guides.rs` does not run {}", page.display());
                 continue;
             }
+            // `tests/citus` runs this recipe.
+            if snippet.contains("alter_distributed_table(") {
+                continue;
+            }
             unused.retain(|text| !snippet.contains(text));
             for (text, _) in NOT_RUN {
                 snippet = snippet.replace(text, "");

@@ -194,7 +194,9 @@ fn advice(defect: &Defect, inbox: &QualifiedName, inboxd: &Command) -> Option<St
         ),
         Defect::NotManaged | Defect::OtherPartitionKey(_) => format!(
             "Correct inboxd's settings, or run {} to check whether the table can be converted into \
-             an inbox. If the table is meant to be an ordinary table, run {unmanage}.",
+             an inbox. If a tool such as Citus's alter_distributed_table has created it anew, \
+             adopt it with its former policy and restore its retention holds. If the table is \
+             meant to be an ordinary table, run {unmanage}.",
             inboxd.with("adopt --dry-run").with_inbox(inbox)
         ),
         Defect::Unreadable(_) => {

@@ -3,8 +3,8 @@
 use std::{cmp::Reverse, collections::HashMap};
 
 use super::{
-    Problem, ProblemKind, doubled, due_steps::DueSteps, lock_table, lost_partitions, overdue,
-    remedies, retention, stall::Stalls, test_inserts::Failure,
+    Problem, ProblemKind, Status, doubled, due_steps::DueSteps, lock_table, lost_partitions,
+    overdue, remedies, retention, stall::Stalls, test_inserts::Failure,
 };
 use crate::service::{
     error::{Error, ErrorKind},
@@ -115,7 +115,13 @@ fn problems_of_inbox(inbox: &Inbox, evidence: &Evidence, inboxd: &Command) -> Ve
     let due = DueSteps::new(inbox, observation, last_run, inboxd);
 
     let mut problems = problems_of_defects(inbox, &due, inboxd);
-    problems.extend(due.problems(&evidence.statistics));
+    let mut due_problems = due.problems(&evidence.statistics);
+    // While a Citus worker is down, every step fails for that reason, which is reported below.
+    let failure = evidence.failed_inserts.get(inbox.name());
+    if inbox.parent.is_distributed() && matches!(failure, Some(Failure::Inserts(_))) {
+        due_problems.retain(|problem| problem.severity == Status::Failing);
+    }
+    problems.extend(due_problems);
     problems.extend(lost_partitions::problems(inbox, observation, &due, inboxd));
     problems.extend(doubled::problems(inbox, last_run, inboxd));
     problems.extend(lock_or_stall_problem(inbox, evidence));
@@ -126,7 +132,7 @@ fn problems_of_inbox(inbox: &Inbox, evidence: &Evidence, inboxd: &Command) -> Ve
         problems.push(remedies::wider_index_problem(inbox, name, inboxd));
     }
     problems.extend(read_only_problem(observation, &problems));
-    if let Some(failure) = evidence.failed_inserts.get(inbox.name()) {
+    if let Some(failure) = failure {
         problems.push(match failure {
             Failure::Test(error, commits) if commits.are_arriving() => {
                 failed_test_problem(inbox, error)
