@@ -413,7 +413,7 @@ facts as (
       ),
       'relations', coalesce(of_guard.list, '[]')
     ) end as objects,
-    coalesce(partitions.list, '[]') as partitions,
+    coalesce(partitions.list, '[]') as partition_relations,
     -- No `alter table` updates the catalog's row for a system column.
     (
       select format('%s:%s', attrelid, xmin) from pg_attribute

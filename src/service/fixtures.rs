@@ -79,7 +79,7 @@ impl Facts {
 
         let table = &mut facts.table;
         table.guard_version = Some("1".into());
-        table.attachments = table.partitions.iter().map(attachment).collect();
+        table.attachments = table.partition_relations.iter().map(attachment).collect();
         let versions: Vec<_> = table
             .attachments
             .iter()
@@ -96,7 +96,7 @@ impl Facts {
     pub(crate) fn by_message_id() -> Self {
         let mut facts = Self::with_partitions("message_id");
         facts.table.unique_indexes = vec![primary_key(&name("inbox"))];
-        for partition in &mut facts.table.partitions {
+        for partition in &mut facts.table.partition_relations {
             let day = partition.range().unwrap().day().unwrap();
             let from = first_uuid(day.start());
             let to = first_uuid(day.end());
@@ -128,12 +128,12 @@ impl Facts {
             triggers: Trigger::of_ctid_check(&names()).into(),
             objects: Some(objects_of_every_inbox()),
             descendants: partitions.iter().map(descendant).collect(),
-            partitions,
+            partition_relations: partitions,
             ..Parent::default()
         };
 
         Self {
-            rows: table.partitions.iter().map(row).collect(),
+            rows: table.partition_relations.iter().map(row).collect(),
             table,
             detached: Vec::new(),
             copy: Some(stored_policy()),
@@ -205,7 +205,11 @@ impl Facts {
 
     /// The partition of a day, whether it is attached or detached.
     pub(crate) fn partition(&mut self, number: u32) -> &mut Relation {
-        let mut all = self.table.partitions.iter_mut().chain(&mut self.detached);
+        let mut all = self
+            .table
+            .partition_relations
+            .iter_mut()
+            .chain(&mut self.detached);
         all.find(|partition| partition.name == partition_name(number))
             .unwrap()
     }
@@ -293,7 +297,7 @@ impl Facts {
             guard_version: Some("2".into()),
             ..attachment(&partition)
         });
-        self.table.partitions.push(partition);
+        self.table.partition_relations.push(partition);
         self.table.attachments.last_mut().unwrap()
     }
 
@@ -307,7 +311,7 @@ impl Facts {
     pub(crate) fn drop_partition(&mut self, number: u32) {
         let name = partition_name(number);
         self.table
-            .partitions
+            .partition_relations
             .retain(|partition| partition.name != name);
         self.table
             .descendants
@@ -339,11 +343,21 @@ impl Facts {
 
     /// Gives each partition a new oid and a new attachment, as a restore of a dump does.
     pub(crate) fn restore(&mut self) {
-        for partition in self.table.partitions.iter_mut().chain(&mut self.detached) {
+        for partition in self
+            .table
+            .partition_relations
+            .iter_mut()
+            .chain(&mut self.detached)
+        {
             partition.oid += 1000;
         }
         self.table.table_version = "1001:1".into();
-        self.table.attachments = self.table.partitions.iter().map(attachment).collect();
+        self.table.attachments = self
+            .table
+            .partition_relations
+            .iter()
+            .map(attachment)
+            .collect();
     }
 
     /// Adds a publication that lists the inbox, with `publish_via_partition_root`.

@@ -147,7 +147,7 @@ fn key_of_partitioned(adoption: &Adoption, table: &Parent, found: Key) -> Result
 /// Describes the inbox that an already partitioned table becomes. It keeps its partitions.
 fn describe_partitioned(adoption: &Adoption, table: Parent, key: Key, now: DateTime<Utc>) -> Inbox {
     // The default retention could drop existing partitions that were meant to be kept for longer.
-    let policy = if table.partitions.is_empty() {
+    let policy = if table.partition_relations.is_empty() {
         Policy::default()
     } else {
         Policy::unknown()
@@ -177,7 +177,7 @@ fn management_step(inbox: &Inbox) -> AdoptionStep {
         inbox,
         inbox.policy().keep_while.as_deref(),
     ));
-    for partition in &inbox.parent.partitions {
+    for partition in &inbox.parent.partition_relations {
         // A default partition has no range. It is not a daily one, so it stays the user's.
         if partition.range().is_some() {
             statements.push(comments::mark_sql(&partition.name));

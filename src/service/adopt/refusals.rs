@@ -135,7 +135,7 @@ fn check_create_privilege(table: &Parent) -> Option<Finding> {
 pub(super) fn check_future_defects(table: &Parent, partition_by: PartitionBy) -> Vec<Finding> {
     let mut inbox = table.clone();
     // Model the future inbox: a new parent without partitions.
-    inbox.partitions.clear();
+    inbox.partition_relations.clear();
     inbox.range_column = match partition_by {
         PartitionBy::InboxDay => Some(Identifier(DAY_COLUMN.into())),
         PartitionBy::MessageId => None,
@@ -424,7 +424,7 @@ pub(super) fn check_uuid_key(key: &Key, source: &Source) -> Option<Finding> {
 
 /// Refuses a table whose partitions cannot be continued, because one of them never ends.
 pub(super) fn check_last_bound(table: &Parent, now: DateTime<Utc>) -> Option<Finding> {
-    let endless = table.partitions.iter().find(|partition| {
+    let endless = table.partition_relations.iter().find(|partition| {
         partition
             .range()
             .is_some_and(|range| !range.ends_by(now + MAX_TIME_AHEAD))

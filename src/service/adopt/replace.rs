@@ -167,7 +167,7 @@ fn describe_new_inbox(
         objects: None,
         range_column: None,
         unique_indexes: Vec::new(),
-        partitions: Vec::new(),
+        partition_relations: Vec::new(),
         ..table.clone()
     };
     let mut inbox = Inbox::planned(parent, key, stored, settings);
@@ -189,7 +189,7 @@ fn describe_new_inbox(
 
     let old = source.as_partition();
     inbox.stored.other_keys = inbox.key.other_indexes(&old).count();
-    inbox.parent.partitions.push(old);
+    inbox.parent.partition_relations.push(old);
     inbox
 }
 

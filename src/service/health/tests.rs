@@ -316,7 +316,8 @@ fn an_inbox_is_failing_once_its_last_open_partition_has_ended_unless_an_undo_has
 
         unchanged() => Status::Failing;
         facts.conditions.now = at(24, 23) => Status::Warning;
-        facts.table.partitions.extend((25..=27).map(fixtures::partition)) => Status::Failing;
+        facts.table.partition_relations.extend((25..=27).map(fixtures::partition))
+            => Status::Failing;
         facts.change_guard(|state| state.is_pinned = true) => Status::Warning;
     }
 }

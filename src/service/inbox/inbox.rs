@@ -239,7 +239,10 @@ impl Inbox {
 
         // An adopted table may be partitioned, and then each of its own partitions is searched.
         let leaves = parent.descendants.iter().filter(|it| it.has_messages);
-        let plain = parent.partitions.iter().filter(|it| !it.is_partitioned);
+        let plain = parent
+            .partition_relations
+            .iter()
+            .filter(|it| !it.is_partitioned);
         let nested = leaves.count().saturating_sub(plain.count());
         parent
             .attached()
@@ -645,7 +648,7 @@ mod tests {
             unchanged() => Some(at(25, 0));
             facts.drop_partition(23) => Some(at(23, 0));
             facts.detach(22) => Some(at(22, 12));
-            facts.table.partitions.push(partition(25)) => Some(at(25, 0));
+            facts.table.partition_relations.push(partition(25)) => Some(at(25, 0));
             facts.conditions.now = at(28, 6) => Some(at(28, 6));
             facts.change_guard(|state| state.is_pinned = true) => None;
         }

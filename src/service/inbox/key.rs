@@ -39,7 +39,7 @@ impl Key {
         let of_trigger = Self::new(table, &table.key_trigger_columns);
         if let Some(key) = &of_trigger
             && table
-                .partitions
+                .partition_relations
                 .iter()
                 .any(|partition| key.is_unique_in(partition))
         {
@@ -83,7 +83,7 @@ impl Key {
         let mut indexes: Vec<_> = table.unique_indexes.iter().filter(is_key_with_id).collect();
         if indexes.is_empty() {
             indexes = table
-                .partitions
+                .partition_relations
                 .iter()
                 .flat_map(|partition| &partition.unique_indexes)
                 .filter(is_key_with_id)
@@ -158,7 +158,7 @@ impl Key {
     pub(crate) fn count_other_keys(&self, table: &Parent) -> usize {
         // An adopted table that is itself partitioned needs no unique index, and is left out.
         table
-            .partitions
+            .partition_relations
             .iter()
             .filter(|partition| !partition.is_partitioned)
             .map(|partition| self.other_indexes(partition).count())
@@ -199,7 +199,7 @@ mod tests {
 
     fn remove_indexes(facts: &mut Facts) {
         facts.table.unique_indexes.clear();
-        for partition in &mut facts.table.partitions {
+        for partition in &mut facts.table.partition_relations {
             partition.unique_indexes.clear();
         }
     }
@@ -280,7 +280,7 @@ mod tests {
     fn other_keys_are_counted_when_the_key_is_first_stored() {
         let with_serial = Facts::guarded().with(|facts| {
             store_key(facts, &[]);
-            for partition in &mut facts.table.partitions {
+            for partition in &mut facts.table.partition_relations {
                 partition.unique_indexes.push(index_on(&["serial"]));
             }
         });

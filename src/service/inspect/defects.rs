@@ -159,7 +159,7 @@ fn missing_change_trigger(table: &Parent) -> Option<Defect> {
     }
 
     let partitions: Vec<_> = table
-        .partitions
+        .partition_relations
         .iter()
         .filter(|partition| partition.is_marked() && !table.has_change_trigger(partition))
         .map(|partition| partition.name.clone())
@@ -333,7 +333,7 @@ fn access_defects(table: &Parent, stored: &StoredPolicy) -> Vec<Defect> {
 /// The enabled triggers that match, and that are not inboxd's. `None` if there are none.
 fn users_triggers(table: &Parent, matches: impl Fn(&Trigger) -> bool) -> Option<Vec<TableObject>> {
     let mut candidates = Vec::new();
-    for partition in &table.partitions {
+    for partition in &table.partition_relations {
         // A statement trigger on a partition does not fire for statements on the parent.
         for trigger in &partition.triggers {
             if trigger.is_for_each_row() {

@@ -98,7 +98,7 @@ pub(crate) fn discover(
         ..
     } = candidates;
     // The first table with an id keeps it, so an original must come before its copies.
-    tables.sort_by_cached_key(|table| (table.partitions.is_empty(), Claim::of(table)));
+    tables.sort_by_cached_key(|table| (table.partition_relations.is_empty(), Claim::of(table)));
     let ordinary_tables: Vec<QualifiedName> = tables
         .iter()
         .filter(|table| table.partition_by().is_none())
@@ -114,7 +114,7 @@ pub(crate) fn discover(
         let name = table.name.clone();
         let mut stored = choose_policy(&table, &remembered);
         // An empty copy under a renamed inbox's old name has a policy that looks like its own.
-        if found.has_id(stored.id) && table.partitions.is_empty() {
+        if found.has_id(stored.id) && table.partition_relations.is_empty() {
             let defect = Defect::NotManaged;
             found.unusable_tables.push(UnusableTable { name, defect });
             continue;
@@ -283,7 +283,7 @@ fn assemble_inbox(
 fn unrecorded_losses(inbox: &Inbox, is_recorded: bool, now: DateTime<Utc>) -> Vec<Partition> {
     let table = &inbox.parent;
     let end_of_today = Bound::At(Day::containing(now).end());
-    let is_empty = inbox.partitions.is_empty() && table.partitions.is_empty();
+    let is_empty = inbox.partitions.is_empty() && table.partition_relations.is_empty();
 
     let mut gaps = Vec::new();
     if is_empty && (table.is_guarded() || !is_recorded) {
@@ -334,7 +334,7 @@ mod tests {
 
     fn unmark(facts: &mut Facts) {
         facts.table.policy_comment = None;
-        for partition in &mut facts.table.partitions {
+        for partition in &mut facts.table.partition_relations {
             partition.comment = None;
         }
     }
@@ -356,13 +356,14 @@ mod tests {
             facts.table.owner_may_use_control_schema = false => "inbox";
             { facts.copy = None; facts.table.owner_may_use_control_schema = false } => "";
             facts.table.policy_comment = None => "inbox";
-            facts.table.partitions.clear() => "inbox";
+            facts.table.partition_relations.clear() => "inbox";
             unmark(&mut facts) => "inbox NotManaged";
             { unmark(&mut facts); facts.copy = None } => "";
             facts.table.range_column = None => "inbox OtherPartitionKey(InboxDay)";
             facts.table.name = name("renamed") => "renamed";
             // A table that is like the inbox has its comment, but none of its partitions.
-            { facts.table.name = name("alike"); facts.table.partitions.clear() } => "inbox NoTable";
+            { facts.table.name = name("alike"); facts.table.partition_relations.clear() }
+                => "inbox NoTable";
         }
     }
 
@@ -391,7 +392,7 @@ mod tests {
         let facts = Facts::guarded().with(|facts| facts.table.name = name("renamed"));
         let copy = Parent {
             name: name("inbox"),
-            partitions: Vec::new(),
+            partition_relations: Vec::new(),
             ..facts.table.clone()
         };
 
@@ -453,7 +454,7 @@ mod tests {
         let lost =
             |facts: &Facts| brief(facts.inbox().lost(at(22, 12)).map(|lost| &lost.name.name));
         let drop_our_schemas = |facts: &mut Facts, adopted_partitions| {
-            facts.table.partitions.truncate(adopted_partitions);
+            facts.table.partition_relations.truncate(adopted_partitions);
             facts.table.objects = None;
             facts.copy = None;
         };
@@ -462,17 +463,17 @@ mod tests {
             check lost(&facts);
 
             unchanged() => "";
-            facts.table.partitions.clear() => "inbox_*";
+            facts.table.partition_relations.clear() => "inbox_*";
         }
         cases! {
             given facts = Facts::by_message_id().with(|facts| facts.rows.clear());
             check lost(&facts);
 
             facts.copy = None => "";
-            facts.table.partitions.clear() => "";
+            facts.table.partition_relations.clear() => "";
             drop_our_schemas(&mut facts, 0) => "inbox_*";
             drop_our_schemas(&mut facts, 2) => "inbox_2026_12_20_*";
-            { facts.copy = None; facts.table.partitions.truncate(2) } => "";
+            { facts.copy = None; facts.table.partition_relations.truncate(2) } => "";
             { facts.copy = None; facts.drop_partition(21) } => "inbox_2026_12_21_*";
             { facts.copy = None; facts.drop_partition(23) } => "";
             drop_our_schemas(&mut facts, 5) => "";

@@ -90,7 +90,7 @@ fn has_intact_triggers(table: &Parent, names: &ObjectNames, key: &Key) -> bool {
         is_disabled_guard || expected.iter().any(|ours| ours.name == trigger.name)
     };
     let has_changed_clone = table
-        .partitions
+        .partition_relations
         .iter()
         .flat_map(|partition| &partition.triggers)
         .any(is_changed_clone);

@@ -12,12 +12,12 @@ pub(super) fn list(
 ) -> Vec<Partition> {
     // A restore gives each table a new oid, so that no partition matches its row any more.
     let is_restored = !table
-        .partitions
+        .partition_relations
         .iter()
         .any(|relation| rows.iter().any(|row| has_same_oid_and_range(row, relation)));
 
     let mut partitions = Vec::new();
-    for relation in &table.partitions {
+    for relation in &table.partition_relations {
         // A default partition has no range. It is reported as a defect instead.
         let Some(range) = relation.range() else {
             continue;

@@ -96,7 +96,7 @@ fn includes_parent(publication: &Publication, table: &Parent) -> bool {
 
 fn lists_a_partition(publication: &Publication, table: &Parent) -> bool {
     table
-        .partitions
+        .partition_relations
         .iter()
         .any(|partition| publication.lists(partition.oid))
 }

@@ -152,7 +152,7 @@ mod tests {
             check brief(created(&facts));
 
             unchanged() => "create 16, create 17";
-            { facts.table.partitions.clear(); facts.rows.clear(); facts.copy = None }
+            { facts.table.partition_relations.clear(); facts.rows.clear(); facts.copy = None }
                 => "create 22, create 23, create 24";
             facts.drop_partition(20) => "create 16, create 17";
             facts.change_policy(|stored| stored.removed_until = Bound::At(at(17, 0)))

@@ -159,7 +159,7 @@ fn simulate_closing(inbox: &mut Inbox, until: Day, now: DateTime<Utc>) {
 /// Clears the defects and the catalog facts, or every simulated run would plan the same repairs.
 fn assume_repaired(inbox: &mut Inbox) {
     inbox.defects.clear();
-    inbox.parent.partitions.clear();
+    inbox.parent.partition_relations.clear();
     inbox.parent.descendants.clear();
     inbox.parent.publications.clear();
 

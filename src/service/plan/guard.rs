@@ -174,8 +174,8 @@ mod tests {
 
             unchanged() => None;
             facts.conditions.now = at(24, 0) => None;
-            facts.table.partitions.push(partition(25)) => Some([day(22), day(25)]);
-            facts.table.partitions.push(partition(26)) => Some([day(22), day(24)]);
+            facts.table.partition_relations.push(partition(25)) => Some([day(22), day(25)]);
+            facts.table.partition_relations.push(partition(26)) => Some([day(22), day(24)]);
             facts.drop_partition(24) => Some([day(22), day(23)]);
             { facts.drop_partition(23); facts.conditions.now = at(24, 0) }
                 => Some([day(24), day(24)]);

@@ -27,7 +27,7 @@ pub(super) struct GiveBack<'a> {
 impl<'a> GiveBack<'a> {
     /// Fails unless the pinned partition is the only one.
     pub(super) fn new(undo: &'a Undo, inbox: &'a Inbox) -> Result<Self> {
-        if let [partition] = inbox.parent.partitions.as_slice()
+        if let [partition] = inbox.parent.partition_relations.as_slice()
             && inbox.is_pinned()
         {
             return Ok(Self {

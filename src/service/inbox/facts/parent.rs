@@ -70,7 +70,9 @@ pub(crate) struct Parent {
     pub(crate) key_trigger_columns: Vec<Identifier>,
     /// inboxd's functions, sequence and filter tables. `None` if none of inboxd's triggers exists.
     pub(crate) objects: Option<OwnObjects>,
-    pub(crate) partitions: Vec<Relation>,
+    /// The tables that the catalog lists as partitions, including a default partition. The life
+    /// cycle is in `Inbox::partitions`, which also has the detached and the lost ones.
+    pub(crate) partition_relations: Vec<Relation>,
     pub(crate) descendants: Vec<Descendant>,
     /// The table's oid and the transaction that created it. A restore or `pg_upgrade` changes it.
     pub(crate) table_version: String,
@@ -83,7 +85,7 @@ pub(crate) struct Parent {
 impl Parent {
     /// The partitions, without one whose detach has begun.
     pub(crate) fn attached(&self) -> impl Iterator<Item = &Relation> {
-        self.partitions
+        self.partition_relations
             .iter()
             .filter(|partition| !partition.is_detach_pending)
     }
@@ -224,18 +226,18 @@ impl Parent {
         let has_own_policy = self
             .stored_policy()
             .is_some_and(|stored| stored.table == self.name);
-        has_own_policy || self.partitions.iter().any(Relation::is_marked)
+        has_own_policy || self.partition_relations.iter().any(Relation::is_marked)
     }
 
     pub(crate) fn default_partition(&self) -> Option<&Relation> {
-        self.partitions
+        self.partition_relations
             .iter()
             .find(|partition| partition.range().is_none())
     }
 
     /// The partitions, filters and sequence that inboxd has made or adopted.
     pub(crate) fn our_relations(&self) -> impl Iterator<Item = &Relation> {
-        self.partitions
+        self.partition_relations
             .iter()
             .chain(self.guard_relations())
             .filter(|relation| relation.is_marked())

@@ -136,7 +136,7 @@ pub(crate) fn blocking_locks(table: &Parent) -> u32 {
 pub(crate) fn needs_plain_detach(table: &Parent) -> bool {
     table.is_distributed()
         || table
-            .partitions
+            .partition_relations
             .iter()
             .any(|partition| partition.has_check_with_foreign_code)
 }

@@ -49,7 +49,11 @@ pub(crate) fn create_sql(target: &Target, inbox: &Inbox) -> Vec<Sql> {
             add_key
         ));
     }
-    if let Some(newest) = parent.partitions.iter().max_by_key(|other| other.range()) {
+    if let Some(newest) = parent
+        .partition_relations
+        .iter()
+        .max_by_key(|other| other.range())
+    {
         statements.extend(copy_other_keys_sql(partition, newest, inbox));
         statements.extend(alter::copy_storage_parameters_sql(partition, newest));
     }
@@ -160,7 +164,13 @@ pub(crate) fn attach_sql(target: &Target, inbox: &Inbox) -> Sql {
 /// partition that another tool has created may use any of them.
 fn lower_bound_sql(range: Range, inbox: &Inbox) -> Sql {
     let end_of = |neighbour: &Relation| neighbour.upper_uuid_at(range.from.instant()?);
-    match inbox.parent.partitions.iter().filter_map(end_of).max() {
+    match inbox
+        .parent
+        .partition_relations
+        .iter()
+        .filter_map(end_of)
+        .max()
+    {
         Some(id) => id.to_sql(),
         None => bound_sql(range.from, inbox.partition_by),
     }
@@ -169,7 +179,13 @@ fn lower_bound_sql(range: Range, inbox: &Inbox) -> Sql {
 /// A partition ends exactly where its neighbour begins.
 fn upper_bound_sql(range: Range, inbox: &Inbox) -> Sql {
     let start_of = |neighbour: &Relation| neighbour.lower_uuid_at(range.to.instant()?);
-    match inbox.parent.partitions.iter().filter_map(start_of).min() {
+    match inbox
+        .parent
+        .partition_relations
+        .iter()
+        .filter_map(start_of)
+        .min()
+    {
         Some(id) => id.to_sql(),
         None => bound_sql(range.to, inbox.partition_by),
     }

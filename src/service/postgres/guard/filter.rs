@@ -118,7 +118,12 @@ async fn read_planner(
         .iter()
         .filter(|partition| existing.contains(&partition.oid))
         .map(|partition| partition.range)
-        .chain(parent.partitions.iter().filter_map(Relation::range));
+        .chain(
+            parent
+                .partition_relations
+                .iter()
+                .filter_map(Relation::range),
+        );
     Ok(FilterPlanner::new(
         ranges.collect(),
         parent.default_partition().is_some(),

@@ -130,7 +130,7 @@ impl Guard {
         // An adopted table that is partitioned has no unique key, so a key may occur twice.
         let has_keyless_partition = self
             .parent
-            .partitions
+            .partition_relations
             .iter()
             .any(|partition| partition.is_partitioned);
 
