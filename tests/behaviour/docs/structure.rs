@@ -11,8 +11,8 @@ const ROOT: &str = env!("CARGO_MANIFEST_DIR");
 
 /// Each may use only those before it.
 const LAYERS: [&str; 11] = [
-    "inbox", "inspect", "plan", "postgres", "history", "run", "adopt", "commands", "health",
-    "config", "server",
+    "inbox", "inspect", "plan", "postgres", "history", "run", "health", "config", "adopt",
+    "commands", "server",
 ];
 
 /// The files with this extension in a folder and below it, or the one file of that name.
