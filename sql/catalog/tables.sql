@@ -142,7 +142,7 @@ granted as not materialized (
     json_build_object(
       'role', case grantee when 0 then 'public' else pg_get_userbyid(grantee) end,
       'privilege', privilege_type,
-      'bypasses_row_security', exists (select from pg_roles where oid = grantee and rolbypassrls)
+      'bypasses_row_security', grantee in (select oid from pg_roles where rolbypassrls)
     ) as facts
   from pg_class, aclexplode(relacl)
   where grantee <> relowner
@@ -413,7 +413,7 @@ facts as (
       ),
       'relations', coalesce(of_guard.list, '[]')
     ) end as objects,
-    coalesce(partitions.list, '[]') as partitions,
+    coalesce(partitions.list, '[]') as partition_relations,
     -- No `alter table` updates the catalog's row for a system column.
     (
       select format('%s:%s', attrelid, xmin) from pg_attribute

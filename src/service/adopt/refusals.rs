@@ -135,7 +135,7 @@ fn check_create_privilege(table: &Parent) -> Option<Finding> {
 pub(super) fn check_future_defects(table: &Parent, partition_by: PartitionBy) -> Vec<Finding> {
     let mut inbox = table.clone();
     // Model the future inbox: a new parent without partitions.
-    inbox.partitions.clear();
+    inbox.partition_relations.clear();
     inbox.range_column = match partition_by {
         PartitionBy::InboxDay => Some(Identifier(DAY_COLUMN.into())),
         PartitionBy::MessageId => None,
@@ -252,6 +252,17 @@ pub(super) fn check_may_alter_publication(
     ))
 }
 
+/// An exception follows the table and not its name, and PostgreSQL allows none for a partition.
+pub(super) fn publication_exception(name: &str) -> Finding {
+    Finding::refusal(
+        format!(
+            "the publication {name} is for all tables except this one, and the table that takes \
+             its place would be published"
+        ),
+        "Switch to a publication that lists its tables by name. See docs/replication.md",
+    )
+}
+
 fn explain_dependent(dependent: &Dependent) -> Finding {
     let name = &dependent.name;
     match dependent.kind {
@@ -285,6 +296,7 @@ fn explain_dependent(dependent: &Dependent) -> Finding {
             ),
             "Remove the row filter or the column list, or publish only inserts",
         ),
+        DependentKind::PublicationException => publication_exception(name),
         DependentKind::ForbiddenReference => Finding::refusal(
             format!(
                 "the table's owner is not allowed to create the foreign key to {name} on the new \
@@ -412,7 +424,7 @@ pub(super) fn check_uuid_key(key: &Key, source: &Source) -> Option<Finding> {
 
 /// Refuses a table whose partitions cannot be continued, because one of them never ends.
 pub(super) fn check_last_bound(table: &Parent, now: DateTime<Utc>) -> Option<Finding> {
-    let endless = table.partitions.iter().find(|partition| {
+    let endless = table.partition_relations.iter().find(|partition| {
         partition
             .range()
             .is_some_and(|range| !range.ends_by(now + MAX_TIME_AHEAD))

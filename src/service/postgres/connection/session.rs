@@ -3,7 +3,12 @@
 //! A whole transaction is sent as one query string, so a lost response or a cancelled task never
 //! leaves a transaction open. Every wait has a timeout.
 
-use std::{collections::HashMap, time::Duration};
+use std::{
+    collections::HashMap,
+    ops::{Deref, DerefMut},
+    sync::Once,
+    time::Duration,
+};
 
 use chrono::{DateTime, Utc};
 use serde::{Deserialize, de::DeserializeOwned};
@@ -30,6 +35,8 @@ use crate::service::{
 /// Earlier versions cannot detach a partition concurrently.
 const OLDEST_POSTGRESQL: u32 = 14;
 
+const NEWEST_TESTED_POSTGRESQL: u32 = 19;
+
 pub(crate) struct Session {
     /// The connection is dropped, leaving `None`, when a statement gets no response.
     connection: Option<Link>,
@@ -39,12 +46,15 @@ pub(crate) struct Session {
     prepared: HashMap<Sql, Identifier>,
     /// `None` for a session that has not waited for a slot, such as that of an API request.
     pub(super) slot: Option<ConnectionSlot>,
-    /// If set, a statement is cancelled when it holds up a migration, or waits for a cursor: see
-    /// `deadline.rs`.
-    pub(crate) yields_to_migrations: bool,
+    /// Set only while a [`Yielding`] exists.
+    yields_to_migrations: bool,
     pub(crate) wait_log: Option<WaitLog>,
     pub(crate) backend: Backend,
 }
+
+/// A session whose statements are cancelled when they hold up a migration, or wait for a cursor:
+/// see `deadline.rs`. The session returns to its usual behaviour when this is dropped.
+pub(crate) struct Yielding<'a>(&'a mut Session);
 
 /// The row of `sql/catalog/session.sql`.
 #[derive(Debug, Default, Deserialize)]
@@ -93,6 +103,13 @@ impl Session {
     /// or wait for long.
     pub(crate) fn try_long_slot(&mut self) -> bool {
         self.slot.as_mut().is_some_and(ConnectionSlot::try_extend)
+    }
+
+    /// Returns this session for scans of whole partitions. Inserts would queue behind a migration
+    /// that waits for such a scan.
+    pub(crate) fn yielding_to_migrations(&mut self) -> Yielding<'_> {
+        self.yields_to_migrations = true;
+        Yielding(self)
     }
 
     /// Disconnects, which frees the session's locks, and gives its slot to the next in line.
@@ -308,6 +325,26 @@ impl Session {
     }
 }
 
+impl Deref for Yielding<'_> {
+    type Target = Session;
+
+    fn deref(&self) -> &Session {
+        self.0
+    }
+}
+
+impl DerefMut for Yielding<'_> {
+    fn deref_mut(&mut self) -> &mut Session {
+        self.0
+    }
+}
+
+impl Drop for Yielding<'_> {
+    fn drop(&mut self) {
+        self.0.yields_to_migrations = false;
+    }
+}
+
 /// Connects as libpq does. If TLS is only preferred and fails, it is turned off in `options`.
 async fn connect(options: &mut PgConnectOptions) -> sqlx::Result<Link> {
     let prefers_tls = matches!(options.get_ssl_mode(), PgSslMode::Prefer);
@@ -321,12 +358,23 @@ async fn connect(options: &mut PgConnectOptions) -> sqlx::Result<Link> {
     }
 }
 
+/// Refuses a server that is too old. One that is too new gets a line in the log, once per process.
 fn require_supported(major_version: Option<u32>) -> Result<()> {
+    static UNTESTED: Once = Once::new();
     match major_version {
         Some(version @ ..OLDEST_POSTGRESQL) => Err(Error::refused(
             format!("the server runs PostgreSQL {version}, which inboxd does not support"),
             format!("Upgrade it to PostgreSQL {OLDEST_POSTGRESQL} or later"),
         )),
+        Some(version) if version > NEWEST_TESTED_POSTGRESQL => {
+            UNTESTED.call_once(|| {
+                tracing::warn!(
+                    "the server runs PostgreSQL {version}, but this version of inboxd was tested \
+                     only up to PostgreSQL {NEWEST_TESTED_POSTGRESQL}. Look for a newer inboxd"
+                );
+            });
+            Ok(())
+        }
         Some(_) | None => Ok(()),
     }
 }
@@ -339,5 +387,20 @@ mod tests {
     fn a_server_before_postgresql_14_is_refused() {
         assert!(require_supported(Some(13)).is_err());
         assert!(require_supported(Some(14)).is_ok());
+    }
+
+    #[test]
+    fn a_server_that_is_newer_than_the_tested_ones_is_accepted_with_one_line_in_the_log() {
+        let log = tempfile::NamedTempFile::new().unwrap();
+        let subscriber = tracing_subscriber::fmt().with_writer(log.reopen().unwrap());
+        tracing::subscriber::with_default(subscriber.finish(), || {
+            for version in [19, 20, 20] {
+                assert!(require_supported(Some(version)).is_ok());
+            }
+        });
+
+        let text = std::fs::read_to_string(log.path()).unwrap();
+        assert_eq!(text.lines().count(), 1, "{text}");
+        assert!(text.contains("runs PostgreSQL 20"), "{text}");
     }
 }

@@ -47,12 +47,9 @@ pub(crate) async fn apply(session: &mut Session, inbox: &Inbox, target: &Target)
     let mut checks = vec![lock_limits::yield_to_dump_sql(partition, &parent.name)];
     checks.extend(check_removal_sql(partition, inbox, Expected::Attached));
     checks.push(partitions::begin_removal_sql(inbox, partition));
-    // The check of `keep_while` reads the partition. Inserts would queue behind a migration that
-    // waits.
-    session.yields_to_migrations = true;
-    let checked = lock_limits::execute(session, inbox, Part::Transaction(checks)).await;
-    session.yields_to_migrations = false;
-    checked?;
+    // The check of `keep_while` reads the whole partition.
+    let checks = Part::Transaction(checks);
+    lock_limits::execute(&mut session.yielding_to_migrations(), inbox, checks).await?;
 
     let detach = detach_sql(inbox, target);
     let part = if lock_limits::needs_plain_detach(parent) {
@@ -88,10 +85,11 @@ fn limit_finalize_wait_sql(inbox: &Inbox, target: &Target) -> Sql {
     let is_searched = inbox.guard.is_some() && !is_covered;
     sql!(
         "select set_config('statement_timeout', {timeout}::text, true)
-         from pg_inherits, pg_stat_activity
-         where inhrelid = {partition}::regclass and datname = current_database()
-           and pid <> pg_backend_pid() and backend_xmin is not null
-           and (age(backend_xmin) >= age(pg_inherits.xmin) or {is_searched})",
+         from pg_inherits, pg_stat_activity as activity
+         where pg_inherits.inhrelid = {partition}::regclass
+           and activity.datname = current_database()
+           and activity.pid <> pg_backend_pid() and activity.backend_xmin is not null
+           and (age(activity.backend_xmin) >= age(pg_inherits.xmin) or {is_searched})",
         timeout = lock_limits::short_timeout(inbox),
         partition = target.partition.quoted(),
         is_searched,
@@ -119,6 +117,7 @@ pub(super) fn check_removal_sql(
         partition,
         partition_name = partition.quoted(),
         inbox_name = inbox.name().quoted(),
+        removable_comments = marker::PartitionMarker::removable_comments(),
         policy = marker::encode(&inbox.stored),
         pause_lock = PAUSE_LOCK,
         is_attached = expected == Expected::Attached,
