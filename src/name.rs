@@ -1,11 +1,6 @@
 //! Names of tables and roles. Every name in an SQL statement must go through [`quote`].
 
-// The library alone only parses and quotes names.
-#![cfg_attr(not(feature = "service"), allow(dead_code))]
-
 use std::{fmt, str::FromStr};
-
-use serde::{Deserialize, Serialize};
 
 /// PostgreSQL truncates longer identifiers without an error.
 const MAX_NAME_BYTES: usize = 63;
@@ -17,7 +12,10 @@ const MAX_TABLE_BYTES: usize = MAX_NAME_BYTES - "_YYYY_MM_DD_pkey".len();
 const DEFAULT_SCHEMA: &str = "public";
 
 /// The name of a role, a schema or a column, as the catalog stores it.
-#[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord, Deserialize, Serialize)]
+#[cfg(feature = "service")]
+#[derive(
+    Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord, serde::Deserialize, serde::Serialize,
+)]
 pub(crate) struct Identifier(pub(crate) String);
 
 /// The name of a table, a sequence or a function, with its schema.
@@ -40,13 +38,6 @@ pub(crate) struct QualifiedName {
 pub struct InvalidTable(&'static str);
 
 impl QualifiedName {
-    pub(crate) fn default_inbox() -> Self {
-        Self {
-            schema: DEFAULT_SCHEMA.into(),
-            name: "inbox".into(),
-        }
-    }
-
     /// Parses `schema.table`, and also refuses a name that is too long or in a reserved schema.
     pub(crate) fn parse_inbox(text: &str) -> Result<Self, InvalidTable> {
         let parsed: Self = text.parse()?;
@@ -75,6 +66,21 @@ impl QualifiedName {
         }
     }
 
+    /// The schema and the name in double quotes, safe to use in SQL.
+    pub(crate) fn quoted(&self) -> String {
+        format!("{}.{}", quote(&self.schema), quote(&self.name))
+    }
+}
+
+#[cfg(feature = "service")]
+impl QualifiedName {
+    pub(crate) fn default_inbox() -> Self {
+        Self {
+            schema: DEFAULT_SCHEMA.into(),
+            name: "inbox".into(),
+        }
+    }
+
     /// Appends a suffix, as in `public.inbox_guard`. A long name is truncated to fit in 63 bytes.
     pub(crate) fn with_suffix(&self, suffix: &str) -> Self {
         let room = MAX_NAME_BYTES - "_".len() - suffix.len();
@@ -88,11 +94,6 @@ impl QualifiedName {
             schema: self.schema.clone(),
             name: name.into(),
         }
-    }
-
-    /// The schema and the name in double quotes, safe to use in SQL.
-    pub(crate) fn quoted(&self) -> String {
-        format!("{}.{}", quote(&self.schema), quote(&self.name))
     }
 
     /// The name as shown in messages. The schema is left out if it is `public`.
@@ -124,6 +125,7 @@ fn quote_if_needed(name: &str) -> String {
     }
 }
 
+#[cfg(feature = "service")]
 impl fmt::Display for Identifier {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&quote_if_needed(&self.0))

@@ -122,7 +122,7 @@ impl<R> Received<R> {
         Self {
             delivery,
             receipt,
-            limit: DeliveryLimit::Far,
+            limit: DeliveryLimit::default(),
         }
     }
 }

@@ -15,9 +15,7 @@ use crate::consumer::{
         health::{Health, Problem},
         receiving::admission,
         retrying::{
-            dead_letter,
-            delivery_limit::DeliveryLimit,
-            lost_connection,
+            dead_letter, lost_connection,
             pause::{Attempt, Pause},
             retry_limits::Decision,
         },
@@ -502,7 +500,7 @@ fn deliveries_of<R>(batch: &[Held<R>]) -> Vec<Delivery> {
 /// limit. That resets its count. This is safe because the process has survived an attempt at it, so
 /// it is not a message that crashes the process.
 async fn move_to_back_if_near_limit<R>(held: &Held<R>) -> Ending {
-    let DeliveryLimit::Near(back_of_queue) = &held.limit else {
+    let Some(back_of_queue) = &held.limit.back_of_queue else {
         return Ending::Again;
     };
 

@@ -171,19 +171,21 @@ impl RabbitSource {
     /// dead-lettered before the queue drops it.
     fn delivery_limit_status(&self, message: &AmqpMessage, link: &Arc<Link>) -> DeliveryLimit {
         let Some(limit) = self.delivery_limit else {
-            return DeliveryLimit::Far;
+            return DeliveryLimit::default();
         };
         let quarter = limit / 4;
         let returns = properties::delivery_count(message);
-        if returns < quarter {
-            DeliveryLimit::Far
-        } else if returns < 3 * quarter {
-            DeliveryLimit::Near(Box::new(Requeue {
+        let is_reached = returns >= 3 * quarter;
+        let mut back_of_queue: Option<Box<dyn BackOfQueue>> = None;
+        if returns >= quarter && !is_reached {
+            back_of_queue = Some(Box::new(Requeue {
                 link: Arc::clone(link),
                 properties: message.properties.clone(),
-            }))
-        } else {
-            DeliveryLimit::Reached
+            }));
+        }
+        DeliveryLimit {
+            back_of_queue,
+            is_reached,
         }
     }
 
@@ -289,9 +291,8 @@ impl Source for RabbitSource {
 
             // Subscribing again returns this message, which one near the limit cannot afford.
             let limit = self.delivery_limit_status(&message, &link);
-            if matches!(limit, DeliveryLimit::Far)
-                && let Some(window) = self.prefetch.better_window(&message)
-            {
+            let is_far = limit.back_of_queue.is_none() && !limit.is_reached;
+            if is_far && let Some(window) = self.prefetch.better_window(&message) {
                 self.prefetch.set_window(window);
                 timeout(CONNECT_TIMEOUT, self.subscribe()).await??;
                 continue;

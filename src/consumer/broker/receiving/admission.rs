@@ -7,7 +7,7 @@ use crate::consumer::{
         delivery::{Delivery, RawDelivery},
         dispatching::queue::{Arrival, Held},
         panics,
-        retrying::{dead_letter, delivery_limit::DeliveryLimit},
+        retrying::dead_letter,
         settings::Settings,
         source::Received,
     },
@@ -17,7 +17,7 @@ use crate::consumer::{
 /// error for which it is rejected.
 pub(crate) fn admit<R>(settings: &Settings, received: Received<R>) -> Arrival<R> {
     let mut arrival = to_arrival(settings, received);
-    if let DeliveryLimit::Reached = arrival.received.limit {
+    if arrival.received.limit.is_reached {
         // This is final even during a pause, because the broker is about to drop the message.
         let reason = "the message has been redelivered so often that it is close to the \
             queue's delivery limit; processing it may be crashing the consumer's process";

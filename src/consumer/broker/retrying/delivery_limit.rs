@@ -7,15 +7,14 @@ use futures_util::future::BoxFuture;
 
 use crate::consumer::BoxError;
 
-#[derive(Debug)]
-#[cfg_attr(not(feature = "rabbitmq"), allow(dead_code))]
-pub(crate) enum DeliveryLimit {
-    /// The queue has no limit, or the message has not returned often.
-    Far,
-    /// If the message has to wait, it is copied to the back of its queue, which resets its count.
-    Near(Box<dyn BackOfQueue>),
+/// The default is that the queue has no limit, or that the message has not returned often.
+#[derive(Debug, Default)]
+pub(crate) struct DeliveryLimit {
+    /// Set if the limit is near. If the message has to wait, it is then copied to the back of its
+    /// queue, which resets its count.
+    pub(crate) back_of_queue: Option<Box<dyn BackOfQueue>>,
     /// The broker is about to drop the message, so it is dead-lettered without another attempt.
-    Reached,
+    pub(crate) is_reached: bool,
 }
 
 /// Publishes a copy of one message to the queue that it came from.
