@@ -2,46 +2,51 @@
 -- It reads all partitioned tables, or those that are named with `set inboxd.tables = '{a, b}'`.
 with lock as materialized (select * from pg_locks where pid is distinct from pg_backend_pid()),
 writer as (
-  select distinct relation as inbox, virtualtransaction as id, pid from lock
-  where relation = any (coalesce(
+  select distinct lock.relation as inbox, lock.virtualtransaction as id, lock.pid from lock
+  where lock.relation = any (coalesce(
       nullif(current_setting('inboxd.tables', true), '')::regclass[]::oid[],
-      array(select partrelid from pg_partitioned_table)
+      array(select parent.partrelid from pg_partitioned_table as parent)
     ))
-    and mode = 'RowExclusiveLock'
-    and database = (select oid from pg_database where datname = current_database())
+    and lock.mode = 'RowExclusiveLock'
+    and lock.database = (select db.oid from pg_database as db where db.datname = current_database())
 )
 select
-  inbox::bigint,
-  id,
+  writer.inbox::bigint,
+  writer.id,
   coalesce(writer.pid, 0) as pid,
-  coalesce(blockers, '{}') as blockers,
+  coalesce(blocked.blockers, '{}') as blockers,
   -- Flag a writer that may or may not be stuck. Without pg_read_all_stats, the state of another
   -- role's session is hidden. A session that waits for I/O may just be reading a lot.
-  (writer.pid is not null and state is null or wait_event_type in ('IO', 'LWLock')) is true
-    as is_in_doubt,
-  wait_event is not distinct from 'SyncRep' as is_committing,
+  (
+    writer.pid is not null and activity.state is null
+    or activity.wait_event_type in ('IO', 'LWLock')
+  ) is true as is_in_doubt,
+  activity.wait_event is not distinct from 'SyncRep' as is_committing,
   case
     -- Waiting for another delivery of the same message is normal, and is not reported. That is a
     -- wait for the guard's advisory lock or, without a guard, for the other transaction. A wait for
     -- a locked row looks like the latter, but also holds a tuple lock.
     when awaited.locktype = case
-        when exists (select from pg_attribute where attrelid = inbox and attname = 'inbox_day')
-        then 'advisory' else 'transactionid'
+        when exists (
+          select from pg_attribute as attribute
+          where attribute.attrelid = writer.inbox and attribute.attname = 'inbox_day'
+        ) then 'advisory' else 'transactionid'
       end
       -- Recognize the guard's advisory locks by their random 64-bit keys. Most applications use
       -- small numbers.
       and (awaited.locktype <> 'advisory' or awaited.objsubid = 1
         and awaited.classid::bigint not in (0, 4294967295))
-      and blockers <@ array(select coalesce(pid, 0) from writer)  -- pid 0: prepared transaction
-      and not exists (select from lock where pid = writer.pid and locktype = 'tuple')
+      -- The pid 0 stands for a prepared transaction.
+      and blocked.blockers <@ array(select coalesce(other.pid, 0) from writer as other)
+      and not exists (select from lock where lock.pid = writer.pid and lock.locktype = 'tuple')
       then null
     when awaited.locktype is not null then format(
       'Session %s waits for a lock on %s, because of session %s.', writer.pid,
       coalesce(awaited.relation::regclass::text, case awaited.locktype
         when 'advisory' then 'an advisory key' else 'a row'
       end),
-      array_to_string(blockers, ', '))
-    when wait_event = 'SyncRep'
+      array_to_string(blocked.blockers, ', '))
+    when activity.wait_event = 'SyncRep'
       then format('Session %s waits for a synchronous standby (SyncRep).', writer.pid)
   end as wait,
   -- Most locks can pass from one transaction to the next during a wait. So the wait was for the
@@ -52,18 +57,14 @@ select
     else (
       select greatest(awaited.waitstart, max(blocker.state_change))
       from pg_stat_activity as blocker
-      where blocker.pid = any (blockers)
+      where blocker.pid = any (blocked.blockers)
       having every(blocker.state is not distinct from 'idle in transaction')
     )
-  end))::bigint as waited_ms,
-  (
-    select coalesce(sum(pg_stat_get_live_tuples(inhrelid)), 0) from pg_inherits
-    where inhparent = inbox
-  ) as committed_rows
+  end))::bigint as waited_ms
 from writer
 left join pg_stat_activity as activity on activity.pid = writer.pid
 left join lock as awaited on awaited.pid = writer.pid and not awaited.granted
 left join lateral (
   select pg_blocking_pids(awaited.pid) as blockers where awaited.pid is not null
 ) as blocked on true
-where application_name is distinct from 'inboxd'
+where activity.application_name is distinct from 'inboxd'

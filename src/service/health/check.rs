@@ -8,9 +8,9 @@ use std::{collections::HashMap, time::Duration};
 use serde_json::Value;
 
 use super::{
-    InboxView, Problem, ProblemKind, Snapshot, Status, connections,
-    queues::Queues,
-    stall,
+    InboxView, Problem, ProblemKind, Snapshot, Status,
+    blockage_rule::Blockages,
+    blockages, connections,
     status::{Evidence, judge},
     test_inserts::TestInserts,
 };
@@ -21,7 +21,7 @@ use crate::service::{
     postgres::{
         OpenProblem, RunRecord, Session, Store,
         catalog::{
-            self, blockers,
+            self,
             statistics::{self, Refresh, StatisticsByTable},
         },
         test_insert::may_test,
@@ -38,7 +38,9 @@ pub(crate) struct Checker {
     pub(crate) has_large_backend: bool,
     cache: Option<Cache>,
     test_inserts: TestInserts,
-    queues: Queues,
+    blockages: Blockages,
+    is_first_check: bool,
+    is_only_check: bool,
 }
 
 /// The result of a health check, with the facts from which the service decides to start a run.
@@ -79,14 +81,19 @@ impl Checker {
             has_large_backend: false,
             cache: None,
             test_inserts: TestInserts::new(time_for_tests),
-            queues: Queues::default(),
+            blockages: Blockages::default(),
+            is_first_check: true,
+            is_only_check: false,
         }
     }
 
     pub(crate) fn for_one_check(session: Session) -> Self {
         // No later check follows, so this one has to test every inbox.
         let time_for_tests = Duration::MAX;
-        Self::new(session, time_for_tests)
+        Self {
+            is_only_check: true,
+            ..Self::new(session, time_for_tests)
+        }
     }
 
     /// Runs one health check. A database error becomes a problem in the result.
@@ -216,21 +223,25 @@ impl Checker {
         Ok(metadata)
     }
 
-    /// Adds to the observation the locks that block inserts, the stalls and a shortage of
-    /// connections.
+    /// Adds to the observation the blockages and a shortage of connections.
     async fn gather_evidence(
         &mut self,
         observation: Observation,
         last_run: Option<RunRecord>,
         open_problems: &[OpenProblem],
     ) -> Result<Evidence> {
-        let tables: Vec<&Parent> = observation
-            .inboxes
-            .iter()
-            .map(|inbox| &inbox.parent)
+        // The counts are lost with a restart or a connection, which must not interrupt an alarm.
+        let resumes_alarm = std::mem::take(&mut self.is_first_check)
+            && blockages::is_any_open(&observation.inboxes, open_problems);
+        if self.is_only_check || resumes_alarm {
+            blockages::glance(&mut self.session, &observation, &mut self.blockages).await?;
+        } else {
+            blockages::update(&mut self.session, &observation, &mut self.blockages).await?;
+        }
+        let inboxes = observation.inboxes.iter().map(|inbox| inbox.parent.oid);
+        let blockages = inboxes
+            .filter_map(|inbox| Some((inbox, self.blockages.problem(inbox)?)))
             .collect();
-        let blockers = blockers::find_insert_blockers(&mut self.session, &tables).await?;
-        let stalls = stall::find(&mut self.session, &observation, &mut self.queues).await?;
         let connection_counts = catalog::connections(&mut self.session).await?;
 
         Ok(Evidence {
@@ -238,8 +249,7 @@ impl Checker {
             statistics: self.statistics.clone(),
             // `test_and_judge` fills this in.
             failed_inserts: HashMap::new(),
-            blockers,
-            stalls,
+            blockages,
             last_run,
             shortage: connections::shortage_problem(&connection_counts, open_problems),
         })
@@ -259,6 +269,7 @@ impl Checker {
                 &evidence.observation,
                 &self.statistics,
                 &problems,
+                &self.blockages,
             )
             .await?;
         if self.test_inserts.failed.is_empty() {

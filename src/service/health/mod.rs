@@ -1,5 +1,7 @@
 //! Health checks of the inboxes. The CLI, web UI, API and metrics all show the same result.
 
+mod blockage_rule;
+mod blockages;
 pub(crate) mod check;
 mod commits;
 pub(crate) mod connections;
@@ -11,13 +13,11 @@ mod lost_partitions;
 mod overdue;
 mod partition_view;
 mod problem;
-mod queues;
 mod remedies;
 mod retention;
 #[cfg(test)]
 mod simulation;
 mod snapshot;
-mod stall;
 mod status;
 mod test_inserts;
 mod test_schedule;

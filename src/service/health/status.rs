@@ -4,7 +4,7 @@ use std::{cmp::Reverse, collections::HashMap};
 
 use super::{
     Problem, ProblemKind, doubled, due_steps::DueSteps, lock_table, lost_partitions, overdue,
-    remedies, retention, stall::Stalls, test_inserts::Failure,
+    remedies, retention, test_inserts::Failure,
 };
 use crate::service::{
     error::{Error, ErrorKind},
@@ -12,10 +12,7 @@ use crate::service::{
     inbox::{Defect, Inbox, QualifiedName},
     inspect::{UnusableTable, risky_publications, wider_indexes},
     plan::Phase,
-    postgres::{
-        RunRecord,
-        catalog::{blockers::Blocker, statistics::StatisticsByTable},
-    },
+    postgres::{RunRecord, catalog::statistics::StatisticsByTable},
     run::{Observation, clock_check, command::Command},
 };
 
@@ -25,8 +22,8 @@ pub(super) struct Evidence {
     pub(super) observation: Observation,
     pub(super) statistics: StatisticsByTable,
     pub(super) failed_inserts: HashMap<QualifiedName, Failure>,
-    pub(super) blockers: Vec<Blocker>,
-    pub(super) stalls: Stalls,
+    /// The problem of each blocked inbox, by its oid.
+    pub(super) blockages: HashMap<u32, Problem>,
     pub(super) last_run: Option<RunRecord>,
     /// The warning that the server is short of connections.
     pub(super) shortage: Option<Problem>,
@@ -39,8 +36,8 @@ pub(super) struct Evidence {
 /// 1. The table is not a usable inbox, or has a defect that breaks inserts or deduplication.
 /// 2. The inbox has no partition for the current time. While the last partition takes the rows
 ///    instead, a pause or an undo makes this a warning.
-/// 3. Inserts wait for a lock, consumers wait and nothing commits, the server is read-only, a
-///    duplicate was accepted, or a test of the inbox or its disk fails and no message is committed.
+/// 3. The inbox is blocked (see `blockage_rule.rs`), the server is read-only, a duplicate was
+///    accepted, or a test of the inbox or its disk fails and no message is committed.
 /// 4. A partition of today or earlier is lost or detached, and nobody has acknowledged that.
 ///
 /// Warnings:
@@ -118,7 +115,7 @@ fn problems_of_inbox(inbox: &Inbox, evidence: &Evidence, inboxd: &Command) -> Ve
     problems.extend(due.problems(&evidence.statistics));
     problems.extend(lost_partitions::problems(inbox, observation, &due, inboxd));
     problems.extend(doubled::problems(inbox, last_run, inboxd));
-    problems.extend(lock_or_stall_problem(inbox, evidence));
+    problems.extend(evidence.blockages.get(&inbox.parent.oid).cloned());
     for (name, risk) in risky_publications(inbox) {
         problems.push(remedies::publication_problem(inbox, name, risk, inboxd));
     }
@@ -179,22 +176,6 @@ fn phase_of_repair(defect: &Defect) -> Option<Phase> {
         // `MissingKey`, although a run also tries to restore the key.
         _ => None,
     }
-}
-
-/// Reports a lock that blocks inserts, or else a stall. The lock would explain a stall too.
-fn lock_or_stall_problem(inbox: &Inbox, evidence: &Evidence) -> Option<Problem> {
-    let blocker = evidence
-        .blockers
-        .iter()
-        .find(|blocker| blocker.is_lock_on(&inbox.parent));
-    let Some(blocker) = blocker else {
-        return evidence.stalls.get(&inbox.parent.oid).cloned();
-    };
-
-    let problem = Problem::failing(ProblemKind::Lock, "inserts are waiting for a lock")
-        .detail(format!("{blocker}."))
-        .remedy("Inserts will continue when the blocking transaction ends.");
-    Some(problem)
 }
 
 /// Reports a read-only database, unless a harmful setting is reported, which may be the cause.

@@ -13,6 +13,7 @@ use tokio::time::sleep;
 
 use super::{
     Problem,
+    blockage_rule::Blockages,
     commits::Commits,
     test_schedule::{Activity, TestSchedule},
 };
@@ -79,6 +80,7 @@ impl TestInserts {
         observation: &Observation,
         statistics: &StatisticsByTable,
         problems: &[Problem],
+        blockages: &Blockages,
     ) -> Result<()> {
         let mut inboxes: Vec<(&Inbox, Activity)> = observation
             .inboxes
@@ -91,6 +93,8 @@ impl TestInserts {
             .map(|inbox| (inbox, activity_of(inbox, observation, statistics)))
             .collect();
         self.prepare_check(&inboxes);
+        // A lock would make the read from all shards fail before the lock itself is reported.
+        inboxes.retain(|(inbox, _)| !blockages.is_locked(inbox.parent.oid));
         // In a fixed order, the time budget would always run out before the same inboxes.
         fastrand::shuffle(&mut inboxes);
 

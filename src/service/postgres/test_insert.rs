@@ -33,8 +33,7 @@ pub(crate) enum TestOutcome {
     Passed,
     /// An older stored message violates a constraint, but the latest one does not.
     RedeliveriesFail(Error),
-    /// The test was not due, timed out or met a lock. `blockers::find_insert_blockers` reports
-    /// long-held locks.
+    /// The test was not due, timed out or met a lock. A lock that stays is reported as a blockage.
     Skipped,
 }
 

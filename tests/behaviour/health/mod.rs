@@ -1,6 +1,7 @@
 //! The health status, its remedies, the history and the numbers.
 
 mod alarms;
+mod blockages;
 mod doubled;
 mod history;
 mod incidents;

@@ -1,6 +1,5 @@
-//! The health check watches outcomes: consumers that wait while nothing commits are a failure.
-
-use std::time::{Duration, Instant};
+//! `inboxd status` reports consumers that wait while nothing commits. `blockages.rs` tests the
+//! service, which is more patient.
 
 use chrono::TimeDelta;
 use tokio::task::JoinHandle;
@@ -10,10 +9,10 @@ use crate::support::{
     scenario::{Scenario, attempt, commit, insert},
 };
 
-const STALLED: &str = "inbox: consumers are waiting, and none of them commits";
+pub(super) const STALLED: &str = "inbox: consumers are waiting, and none of them commits";
 
 /// The role `worker` consumes. `app` cannot see the state of its sessions.
-async fn with_worker(flags: &[&str]) -> (Scenario, Database) {
+pub(super) async fn with_worker(flags: &[&str]) -> (Scenario, Database) {
     let scenario = Scenario::inbox_with(flags).await;
     let setup = "create role worker login; create table accounts as select 0 as balance;
                  grant all on inbox, accounts to worker; alter table accounts owner to app";
@@ -28,7 +27,7 @@ fn spawn(database: &Database, sql: String) -> JoinHandle<Result<u64, String>> {
     tokio::spawn(async move { attempt(&database, &sql).await })
 }
 
-async fn require_standby(scenario: &Scenario, names: &str) {
+pub(super) async fn require_standby(scenario: &Scenario, names: &str) {
     let setting = format!("alter system set synchronous_standby_names = '{names}'");
     scenario.admin.execute(&setting).await;
     scenario.admin.execute("select pg_reload_conf()").await;
@@ -38,7 +37,6 @@ async fn require_standby(scenario: &Scenario, names: &str) {
 #[ignore = "slow"]
 async fn commits_that_wait_for_a_standby_are_failing_with_or_without_traffic() {
     let (scenario, worker) = with_worker(&[]).await;
-    let service = scenario.serve().await;
     let standby = scenario.server.standby();
     require_standby(&scenario, "*").await;
     scenario
@@ -47,7 +45,10 @@ async fn commits_that_wait_for_a_standby_are_failing_with_or_without_traffic() {
     assert_eq!(scenario.problems().await, [""; 0]);
 
     standby.crash();
-    service.wait_for_status("failing").await;
+    scenario
+        .wait_for("select from pg_stat_replication having count(*) = 0")
+        .await;
+    assert_eq!(scenario.problems().await, [STALLED]);
     let consumer = spawn(&worker, insert(2));
     scenario
         .wait_for(
@@ -55,7 +56,6 @@ async fn commits_that_wait_for_a_standby_are_failing_with_or_without_traffic() {
         )
         .await;
     assert_eq!(scenario.problems().await, [STALLED]);
-    assert_eq!(service.send("GET", "/healthz").await.status(), 503);
 
     // One of two standbys is connected, so only the hidden consumer gives a reason for doubt.
     require_standby(&scenario, "2 (*)").await;
@@ -76,7 +76,7 @@ async fn commits_that_wait_for_a_standby_are_failing_with_or_without_traffic() {
 
     require_standby(&scenario, "*").await;
     assert_eq!(consumer.await.unwrap(), Ok(1));
-    service.wait_for_status("healthy").await;
+    assert_eq!(scenario.problems().await, [""; 0]);
 }
 
 #[tokio::test]
@@ -172,27 +172,4 @@ async fn consumers_that_wait_for_another_consumer_are_failing_only_after_30_seco
             assert_eq!(consumer.await.unwrap(), Ok(2));
         }
     }
-}
-
-#[tokio::test]
-#[ignore = "slow"]
-async fn the_service_adds_up_the_waits_of_a_consumer_that_retries_behind_one_transaction() {
-    let (scenario, worker) = with_worker(&[]).await;
-    let service = scenario.serve().await;
-    let update = "update accounts set balance = 1";
-    let stuck = format!("{}; {update}", insert(2));
-    let stuck = scenario.open_transaction(&stuck).await;
-
-    let start = Instant::now();
-    let retry = format!("set lock_timeout = '3s'; {}; {update}", insert(3));
-    while service.status().await.unwrap()["status"] == "healthy" {
-        assert!(start.elapsed() < Duration::from_secs(120));
-        assert_eq!(attempt(&worker, &retry).await, Err("55P03".into()));
-    }
-    assert!(start.elapsed() >= Duration::from_secs(30));
-    let began = scenario.events("problem_began").await;
-    assert_eq!(began[0]["description"], STALLED);
-
-    commit(stuck).await;
-    service.wait_for_status("healthy").await;
 }

@@ -16,8 +16,16 @@ use crate::service::{
     postgres::{Role, Session, Sql, ddl::lock_limits::LockMode, sql, sql_file},
 };
 
-/// A lock that blocks inserts for this long is reported. No transaction is watched for longer.
+/// A transaction that stays open this long counts as long. None is watched for longer.
 const LONG_LOCK: Duration = Duration::from_secs(1);
+
+/// The modes of a table lock that conflict with an insert.
+const STRONG_MODES: [&str; 4] = [
+    "ShareLock",
+    "ShareRowExclusiveLock",
+    "ExclusiveLock",
+    "AccessExclusiveLock",
+];
 
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 const MAX_NAMED: usize = 3;
@@ -49,14 +57,15 @@ pub(crate) enum Awaited<'a> {
 /// Another transaction's lock. Details of other roles' sessions need `pg_read_all_stats`.
 #[derive(Deserialize)]
 pub(crate) struct Blocker {
-    id: String,
-    pid: Option<i32>,
+    pub(crate) id: String,
+    pub(crate) pid: Option<i32>,
     application: Option<String>,
     role: Option<String>,
     state: Option<String>,
     /// The name of a prepared transaction.
     gid: Option<String>,
     since: Option<DateTime<Utc>>,
+    mode: String,
     table_oid: Option<u32>,
     is_autovacuum: bool,
     /// Whether the table is so old that an autovacuum of it runs against wraparound.
@@ -194,8 +203,8 @@ pub(crate) async fn find_holders(
         sql!(
             "table_oid = (
                select pg_class.oid from pg_class
-               join pg_namespace on pg_namespace.oid = relnamespace
-               where nspname = {schema} and relname = {name}
+               join pg_namespace on pg_namespace.oid = pg_class.relnamespace
+               where pg_namespace.nspname = {schema} and pg_class.relname = {name}
              ) and {is_held_in_conflict}",
             schema = table.schema,
             name = table.name,
@@ -213,17 +222,14 @@ pub(crate) async fn find_holders(
     Ok(holders)
 }
 
-/// Returns the transactions that have blocked inserts for a second by holding or awaiting a lock.
-pub(crate) async fn find_insert_blockers(
-    session: &mut Session,
-    inboxes: &[&Parent],
-) -> Result<Vec<Blocker>> {
+/// Returns all locks that can block inserts, and at least one lock of each open transaction.
+pub(crate) async fn locks_of_all_transactions(session: &mut Session) -> Result<Vec<Blocker>> {
+    // Each transaction has an exclusive lock on its own id, unless it is prepared.
     let condition = sql!(
-        "mode in ('ShareLock', 'ShareRowExclusiveLock', 'ExclusiveLock', 'AccessExclusiveLock')"
+        "mode in ({modes}) or pid is null",
+        modes = STRONG_MODES.to_vec()
     );
-    let mut blockers = read_locks(session, &condition).await?;
-    blockers.retain(|blocker| inboxes.iter().any(|inbox| blocker.is_lock_on(inbox)));
-    keep_lasting(session, &condition, blockers, LONG_LOCK).await
+    read_locks(session, &condition).await
 }
 
 /// Watches the blockers for `time`, and returns those whose transactions are still open.
@@ -290,8 +296,13 @@ impl Blocker {
         }
     }
 
+    /// Whether an insert into the inbox can have to wait for this lock, or behind this request.
+    pub(crate) fn blocks_inserts_into(&self, inbox: &Parent) -> bool {
+        STRONG_MODES.contains(&self.mode.as_str()) && self.is_lock_on(inbox)
+    }
+
     /// Whether this lock is on the inbox, on one of its partitions, or on an object of its guard.
-    pub(crate) fn is_lock_on(&self, inbox: &Parent) -> bool {
+    fn is_lock_on(&self, inbox: &Parent) -> bool {
         let Some(oid) = self.table_oid else {
             return false;
         };

@@ -1,9 +1,10 @@
-//! Reads the transactions that write to inboxes. `health/stall.rs` decides if inserts are stuck.
+//! Reads the transactions that write to inboxes. `health/blockage_rule.rs` judges their waits.
 
 use serde::Deserialize;
 
 use crate::service::{
     error::Result,
+    inbox::Inbox,
     postgres::{Session, Sql, sql_file},
 };
 
@@ -26,8 +27,6 @@ pub(crate) struct Writer {
     /// A sentence that describes the transaction's wait for a lock or a standby. `None` if it is
     /// not waiting, or only waits for another delivery of the same message.
     pub(crate) wait: Option<String>,
-    /// The inbox's live rows, from the server's statistics. Commits show after about a second.
-    pub(crate) committed_rows: i64,
 }
 
 impl Writer {
@@ -35,9 +34,10 @@ impl Writer {
     pub(crate) const PREPARED: i32 = 0;
 }
 
-/// Returns the open transactions that write to the tables with these oids.
-pub(crate) async fn writers(session: &mut Session, inboxes: &[u32]) -> Result<Vec<Writer>> {
-    let tables = [("tables", Sql::array_setting(inboxes.to_vec()))];
+/// Returns the open transactions that write to these inboxes.
+pub(crate) async fn writers(session: &mut Session, inboxes: &[Inbox]) -> Result<Vec<Writer>> {
+    let oids: Vec<u32> = inboxes.iter().map(|inbox| inbox.parent.oid).collect();
+    let tables = [("tables", Sql::array_setting(oids))];
     session
         .read_catalog(sql_file!("catalog/stalls"), &tables)
         .await

@@ -92,6 +92,18 @@ pub(crate) async fn update(
     Ok(())
 }
 
+/// Returns the counters of these tables, each with those of its partitions.
+pub(crate) async fn counters(session: &mut Session, tables: Vec<u32>) -> Result<Vec<Statistics>> {
+    if tables.is_empty() {
+        return Ok(Vec::new());
+    }
+    let mut request = Request::default();
+    for table in tables {
+        request.add(table);
+    }
+    request.send(session).await
+}
+
 /// Returns the size of these tables with their partitions and indexes. It waits for no lock, and
 /// leaves out a table that is locked exclusively.
 pub(crate) async fn total_bytes(

@@ -1,0 +1,153 @@
+//! Looks for locks and waits that block consumers. `blockage_rule.rs` decides when they are
+//! reported.
+
+use std::{
+    collections::BTreeMap,
+    time::{Duration, Instant},
+};
+
+use tokio::time::sleep;
+
+use super::{
+    ProblemKind, Status,
+    blockage_rule::{Blockages, Counters, GLANCE, Look, PATIENCE, Transaction},
+    problem,
+};
+use crate::service::{
+    error::Result,
+    inbox::Inbox,
+    postgres::{
+        OpenProblem, Session, Store,
+        catalog::{
+            blockers::{self, Blocker},
+            stalls::{self, Writer},
+            statistics,
+        },
+    },
+    run::Observation,
+};
+
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
+
+/// Takes one look, as each health check of the service does.
+pub(super) async fn update(
+    session: &mut Session,
+    observation: &Observation,
+    blockages: &mut Blockages,
+) -> Result<()> {
+    let writers = stalls::writers(session, &observation.inboxes).await?;
+    look(session, observation, blockages, writers, Instant::now()).await?;
+    test_commit(session, observation, blockages).await
+}
+
+/// Watches what the first look finds for a [`GLANCE`], for a check that cannot wait for later ones.
+pub(super) async fn glance(
+    session: &mut Session,
+    observation: &Observation,
+    blockages: &mut Blockages,
+) -> Result<()> {
+    let start = Instant::now();
+    let mut now = start;
+    loop {
+        let mut writers = stalls::writers(session, &observation.inboxes).await?;
+        excuse_short_queues(&mut writers);
+        look(session, observation, blockages, writers, now).await?;
+        if !blockages.is_undecided(start, now) {
+            break;
+        }
+        sleep(POLL_INTERVAL).await;
+        now = Instant::now();
+    }
+    test_commit(session, observation, blockages).await?;
+    blockages.end_glance(Instant::now());
+    Ok(())
+}
+
+/// Whether the history has a blockage that has not ended.
+pub(super) fn is_any_open(inboxes: &[Inbox], open: &[OpenProblem]) -> bool {
+    inboxes.iter().any(|inbox| {
+        [ProblemKind::Lock, ProblemKind::Stall]
+            .map(|kind| problem::key(kind, Status::Failing, Some(inbox.name())))
+            .iter()
+            .any(|key| open.iter().any(|problem| problem.key == *key))
+    })
+}
+
+/// Consumers that change the same row take turns, and a slow handler lets the others wait for
+/// longer than a glance. So such a wait counts only if the server says that it is over the limit.
+fn excuse_short_queues(writers: &mut [Writer]) {
+    let consumers: Vec<i32> = writers.iter().map(|writer| writer.pid).collect();
+    for writer in writers.iter_mut().filter(|writer| !writer.is_committing) {
+        let is_queue = writer.blockers.iter().all(|pid| consumers.contains(pid));
+        if is_queue && Duration::from_millis(writer.waited_ms) < PATIENCE {
+            writer.wait = None;
+        }
+    }
+}
+
+/// Adds the locks and the counters to the writers, and records the result.
+async fn look(
+    session: &mut Session,
+    observation: &Observation,
+    blockages: &mut Blockages,
+    mut writers: Vec<Writer>,
+    now: Instant,
+) -> Result<()> {
+    let locks = blockers::locks_of_all_transactions(session).await?;
+
+    let mut looks = BTreeMap::new();
+    let mut counted = Vec::new();
+    for table in observation.inboxes.iter().map(|inbox| &inbox.parent) {
+        let look = Look {
+            lockers: transactions(locks.iter().filter(|lock| lock.blocks_inserts_into(table))),
+            writers: writers.extract_if(.., |it| it.inbox == table.oid).collect(),
+            counters: None,
+        };
+        // Citus counts the rows of a distributed inbox only on its workers.
+        let has_counters = observation.server.counts_rows && !table.is_distributed();
+        if has_counters && (look.is_suspicious() || blockages.is_watching(table.oid)) {
+            counted.push(table.oid);
+        }
+        looks.insert(table.oid, look);
+    }
+
+    for table in statistics::counters(session, counted).await? {
+        looks.entry(table.oid).or_default().counters = Some(Counters {
+            committed_rows: table.live,
+            found_rows: table.fetched,
+        });
+    }
+    blockages.record(looks, &transactions(locks.iter()), now);
+    Ok(())
+}
+
+/// Returns the transactions that have these locks. The locks of each are next to each other.
+fn transactions<'a>(locks: impl Iterator<Item = &'a Blocker>) -> Vec<Transaction> {
+    let mut locks: Vec<&Blocker> = locks.collect();
+    locks.dedup_by_key(|lock| &lock.id);
+    locks
+        .into_iter()
+        .map(|lock| Transaction {
+            id: lock.id.clone(),
+            pid: lock.pid.unwrap_or(Writer::PREPARED),
+            description: format!("{lock}."),
+        })
+        .collect()
+}
+
+/// Commits a small write if there is reason to think that commits hang.
+async fn test_commit(
+    session: &mut Session,
+    observation: &Observation,
+    blockages: &mut Blockages,
+) -> Result<()> {
+    let mut hang = None;
+    if observation.server.lacks_standby || blockages.has_doubt() {
+        let start = Instant::now();
+        if !Store::open(session).await?.can_commit(GLANCE).await? {
+            hang = Some(start..Instant::now());
+        }
+    }
+    blockages.record_test_commit(hang);
+    Ok(())
+}
