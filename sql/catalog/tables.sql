@@ -366,6 +366,15 @@ facts as (
       where conrelid = parent.oid and contype = 'f' and conparentid = 0
       order by conname
     ) as foreign_keys,
+    array(
+      select json_build_object('table', key.conrelid::regclass, 'name', key.conname)
+      from pg_depend as dependency
+      join pg_constraint as key on key.oid = dependency.objid
+      where dependency.refclassid = 'pg_class'::regclass and dependency.refobjid = parent.oid
+        and dependency.classid = 'pg_constraint'::regclass
+        and key.confrelid = parent.oid and key.conparentid = 0
+      group by key.conrelid, key.conname order by key.conname
+    ) as incoming_foreign_keys,
     exists (
       select from pg_constraint where conrelid = parent.oid and contype = 'c' and not convalidated
     ) as has_unvalidated_check,

@@ -53,6 +53,7 @@ pub(super) async fn plan(
 
     let mut report = Report::default();
     report.add(refusals::check_owner(table));
+    report.add(refusals::check_incoming_foreign_keys(&source));
     report.add(refusals::check_last_bound(table, server.now));
     report.add(check_control_schema(session, table).await?);
     // Only the owner is sure to be allowed to read the ids.

@@ -75,6 +75,16 @@ pub(super) fn check_table(table: &Parent, source: &Source) -> Vec<Finding> {
     found
 }
 
+/// Refuses a table that a foreign key references, even if only in one of its partitions.
+pub(super) fn check_incoming_foreign_keys(source: &Source) -> Vec<Finding> {
+    source
+        .dependents
+        .iter()
+        .filter(|dependent| matches!(dependent.kind, DependentKind::IncomingForeignKey))
+        .map(explain_dependent)
+        .collect()
+}
+
 /// Refuses a table whose rows Citus keeps in shards. Citus also does that with a local table that
 /// has a foreign key to a reference table.
 pub(super) fn check_citus(table: &Parent) -> Option<Finding> {

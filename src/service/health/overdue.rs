@@ -87,6 +87,7 @@ fn explains(kind: ProblemKind, partition: &Partition) -> bool {
     match kind {
         ProblemKind::Removal
         | ProblemKind::DefaultPartition
+        | ProblemKind::ForeignKey
         | ProblemKind::UnfinishedUndo
         | ProblemKind::Clock
         | ProblemKind::RunFailed => true,

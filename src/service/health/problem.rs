@@ -61,6 +61,7 @@ pub(crate) enum ProblemKind {
     Filter,
     ForeignConstraint,
     ForeignIndex,
+    ForeignKey,
     ForeignRule,
     ForeignTrigger,
     Guard,

@@ -66,6 +66,7 @@ fn severity_and_kind(defect: &Defect) -> (Status, Kind) {
         Defect::UnloggedPartitions(_) => (Failing, Kind::Unlogged),
         Defect::ForcedRowSecurity => (Failing, Kind::RowSecurity),
         Defect::DefaultPartition(_) => (Warning, Kind::DefaultPartition),
+        Defect::IncomingForeignKeys(_) => (Warning, Kind::ForeignKey),
         Defect::OtherOwner { .. } => (Failing, Kind::OtherOwner),
         Defect::NoAccess(_) => (Failing, Kind::Access),
         Defect::ClosedDatabase(_) => (Failing, Kind::ClosedDatabase),
@@ -168,6 +169,11 @@ fn consequence(defect: &Defect) -> String {
              PostgreSQL cannot detach partitions concurrently while the table has a default \
              partition."
         }
+        Defect::IncomingForeignKeys(_) => {
+            "inboxd removes no partition that a foreign key references, so the inbox keeps \
+             growing. A key to the inbox table references all of its partitions. For each removal, \
+             PostgreSQL would read the referencing table, and block that table's writers meanwhile."
+        }
         Defect::OtherOwner { .. } => "Inserts and maintenance runs can fail.",
         Defect::NoAccess(_) => {
             "Inserts fail. If the role belongs to a consumer that no longer exists, remove the \
@@ -240,7 +246,8 @@ fn advice(defect: &Defect, inbox: &QualifiedName, inboxd: &Command) -> Option<St
         Defect::PartitionConstraints(constraints) => advice_on_foreign_objects(
             "constraint",
             constraints,
-            "If you need the constraint, define it on the inbox table instead of on a partition",
+            "If you need the constraint, define it on the inbox table instead of on a partition. \
+             However, no foreign key may reference the inbox",
         ),
         Defect::ExhaustedSequences(names) => {
             format!(
@@ -261,6 +268,11 @@ fn advice(defect: &Defect, inbox: &QualifiedName, inboxd: &Command) -> Option<St
                  duplicates will be accepted."
             )
         }
+        Defect::IncomingForeignKeys(keys) => advice_on_foreign_objects(
+            "foreign key",
+            keys,
+            "The rows of an inbox expire, so keep the data that you reference in another table",
+        ),
         Defect::NoAccess(missing) => advice_on_access(missing)?,
         Defect::HarmfulSetting(_) => "Then make the consumers reconnect.".into(),
         Defect::RenamedDayColumn(_)

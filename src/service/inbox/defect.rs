@@ -73,6 +73,8 @@ pub(crate) enum Defect {
     ForcedRowSecurity,
     #[error("a default partition prevents the removal of expired partitions")]
     DefaultPartition(QualifiedName),
+    #[error("a foreign key prevents the removal of expired partitions")]
+    IncomingForeignKeys(Vec<TableObject>),
     #[error("some of inboxd's objects are not owned by the inbox's owner")]
     OtherOwner {
         owner: Identifier,
@@ -122,6 +124,7 @@ impl Defect {
             | Self::UnloggedPartitions(_)
             | Self::ForcedRowSecurity
             | Self::DefaultPartition(_)
+            | Self::IncomingForeignKeys(_)
             | Self::OtherOwner { .. }
             | Self::NoAccess(_)
             | Self::ClosedDatabase(_)

@@ -77,6 +77,7 @@ pub(super) fn find(table: &Parent, key: &Key, stored: &StoredPolicy) -> Vec<Defe
         unlogged_partitions(table),
         forced_row_security(table),
         default_partition(table),
+        incoming_foreign_keys(table),
     ];
     let mut defects: Vec<_> = checks.into_iter().flatten().collect();
 
@@ -310,6 +311,17 @@ fn forced_row_security(table: &Parent) -> Option<Defect> {
 fn default_partition(table: &Parent) -> Option<Defect> {
     let partition = table.default_partition()?;
     Some(Defect::DefaultPartition(partition.name.clone()))
+}
+
+/// Finds the foreign keys that reference the inbox or one of its partitions. It leaves out those
+/// that [`partition_constraints`] reports, because they can also make inserts fail.
+fn incoming_foreign_keys(table: &Parent) -> Option<Defect> {
+    let of_partitions = table
+        .attached()
+        .filter(|partition| !table.is_guarded() || partition.is_adopted())
+        .flat_map(Relation::incoming_foreign_keys);
+    let keys = table.incoming_foreign_keys.iter().chain(of_partitions);
+    non_empty(keys.cloned()).map(Defect::IncomingForeignKeys)
 }
 
 /// Lists the defects of the roles and of the database, as opposed to those of the table.
@@ -559,7 +571,8 @@ mod tests {
             // A foreign key that refers to a partition belongs to another table.
             facts.partition(21).constraints = on_parent("fkey")
                 => [PartitionConstraints(on_parent("fkey"))];
-            facts.adopt().constraints = on_parent("fkey") => [];
+            facts.adopt().constraints = on_parent("fkey")
+                => [IncomingForeignKeys(on_parent("fkey"))];
             facts.partition(24).bound = Some("DEFAULT".into())
                 => [DefaultPartition(partition_name(24))];
         }
@@ -573,6 +586,8 @@ mod tests {
             check facts.defects();
 
             facts.table.rules.push(id("skip")) => [Rules(on_parent("skip"))];
+            facts.table.incoming_foreign_keys = on_parent("fkey")
+                => [IncomingForeignKeys(on_parent("fkey"))];
             facts.table.exhausted_sequences.push(name("ids"))
                 => [ExhaustedSequences(vec![name("ids")])];
             facts.table.is_database_closed = true => [ClosedDatabase(id("shop"))];
@@ -634,7 +649,8 @@ mod tests {
                 => [BeforeTriggers(on_parent("audit"))];
             facts.table.triggers.push(trigger("before update row")) => [];
             facts.table.triggers.push(trigger("after insert row")) => [];
-            facts.partition(19).constraints = on_parent("fkey") => [];
+            facts.partition(19).constraints = on_parent("fkey")
+                => [IncomingForeignKeys(on_parent("fkey"))];
             facts.partition(19).constraints = on_partition(19, "check")
                 => [PartitionConstraints(on_partition(19, "check"))];
             facts.partition(19).unique_indexes.clear() => [no_key_in(vec![name("inbox")])];

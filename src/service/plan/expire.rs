@@ -54,10 +54,23 @@ fn reason_to_remove(inbox: &Inbox) -> String {
 /// There are none while the clocks of host and database disagree, because either may be wrong.
 fn removable(inbox: &Inbox, conditions: Conditions) -> impl Iterator<Item = &Partition> {
     inbox.partitions.iter().filter(move |partition| {
-        conditions.clocks_agree
-            && (partition.stage == Stage::Attached || partition.is_removing())
-            && is_removal_due(partition, inbox, conditions.now)
+        let may_go = match partition.stage {
+            Stage::Attached => !is_referenced(partition, inbox),
+            Stage::Detaching(_) | Stage::Detached(_) | Stage::Gone => partition.is_removing(),
+        };
+        may_go && conditions.clocks_agree && is_removal_due(partition, inbox, conditions.now)
     })
+}
+
+/// Whether a foreign key references the partition. If the key references the whole inbox, a detach
+/// reads the key's table under a lock that blocks its writers. Otherwise the drop fails.
+fn is_referenced(partition: &Partition, inbox: &Inbox) -> bool {
+    let table = &inbox.parent;
+    !table.incoming_foreign_keys.is_empty()
+        || table
+            .attached()
+            .filter(|relation| relation.name == partition.name)
+            .any(|relation| relation.incoming_foreign_keys().next().is_some())
 }
 
 /// The bound below which no partition may be created again.
@@ -153,7 +166,7 @@ mod tests {
     use super::*;
     use crate::service::{
         fixtures::*,
-        inbox::{Loosening, Safeguards, Settings},
+        inbox::{Loosening, Safeguards, Settings, TableObject},
     };
 
     /// Stores the expiry of partition 18, as an earlier run would have.
@@ -270,6 +283,23 @@ mod tests {
             facts.partition(18).is_detach_pending = true => "finalize the detach of 18, drop 18";
             facts.detach(18) => "drop 18";
             facts.drop_partition(18) => "";
+        }
+    }
+
+    #[test]
+    fn no_detach_begins_while_a_foreign_key_references_the_partition() {
+        let key = || vec![TableObject::new(&name("orders"), &id("fkey"))];
+        cases! {
+            given facts = due(Facts::by_message_id()).with(|facts| facts.row(18).is_removing = true);
+            check brief(remove(&facts.inbox(), facts.conditions));
+
+            facts.table.incoming_foreign_keys = key() => "";
+            facts.partition(18).constraints = key() => "";
+            facts.partition(19).constraints = key() => "detach 18, drop 18";
+            {
+                facts.table.incoming_foreign_keys = key();
+                facts.partition(18).is_detach_pending = true;
+            } => "finalize the detach of 18, drop 18";
         }
     }
 

@@ -24,6 +24,7 @@ use crate::service::inbox::{GuardState, Inbox, Stage};
 ///    `removal_delay` found it expired, and the clocks of host and database agree. Its retention
 ///    counts from when it was closed to inserts, or from the end of its range if that is later.
 ///    Where the configuration keeps more than the stored policy, the configuration applies.
+///    No detach begins while a foreign key references the partition.
 /// 8. A minute after midnight, past partitions are closed to inserts and their keys added to the
 ///    filter. A step adds a limited number of keys, and is due until the filter covers all closed
 ///    partitions. The filter that it replaces is removed. `run/standbys.rs` can postpone all

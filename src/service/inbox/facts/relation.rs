@@ -72,6 +72,11 @@ impl Relation {
         self.range().is_some_and(|range| range.from == Bound::Min)
     }
 
+    /// The foreign keys by which other tables reference this partition alone.
+    pub(crate) fn incoming_foreign_keys(&self) -> impl Iterator<Item = &TableObject> {
+        self.constraints.iter().filter(|it| it.table != self.name)
+    }
+
     /// inboxd's comment on the partition, parsed. `None` if it is missing or was edited.
     pub(crate) fn marker(&self) -> Option<PartitionMarker> {
         PartitionMarker::parse(self.comment.as_ref()?)

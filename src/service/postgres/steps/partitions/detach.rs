@@ -46,6 +46,7 @@ pub(crate) async fn apply(session: &mut Session, inbox: &Inbox, target: &Target)
     // The checks commit first, because a concurrent detach cannot run in a transaction.
     let mut checks = vec![lock_limits::yield_to_dump_sql(partition, &parent.name)];
     checks.extend(check_removal_sql(partition, inbox, Expected::Attached));
+    checks.push(fail_if_referenced_sql(partition));
     checks.push(partitions::begin_removal_sql(inbox, partition));
     // The check of `keep_while` reads the partition. Inserts would queue behind a migration that
     // waits.
@@ -63,6 +64,21 @@ pub(crate) async fn apply(session: &mut Session, inbox: &Inbox, target: &Target)
         Part::Standalone(sql!("{detach} concurrently", detach))
     };
     lock_limits::execute(session, inbox, part).await
+}
+
+/// Returns a statement that fails if a foreign key to the partition came after the plan was made.
+fn fail_if_referenced_sql(partition: &QualifiedName) -> Sql {
+    sql!(
+        "do $body$ begin
+           if exists (
+             select from pg_constraint
+             where confrelid = {partition}::regclass and conrelid <> confrelid
+           ) then
+             raise 'a foreign key references %', {partition}::regclass;
+           end if;
+         end $body$",
+        partition = partition.quoted()
+    )
 }
 
 /// Finishes an interrupted detach.
