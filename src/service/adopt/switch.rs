@@ -94,9 +94,17 @@ impl Switch<'_> {
         }
     }
 
+    /// The range of the old table. An empty one takes no older UUIDv7 ids than a new inbox would,
+    /// so that a user's tests meet that limit at once.
     fn old_range(&self) -> Range {
+        let from = match self.inbox.policy().retention {
+            Some(retention) if !self.is_guarded() && !self.has_rows => {
+                Bound::At(Day::containing(self.today.start() - retention).start())
+            }
+            Some(_) | None => Bound::Min,
+        };
         Range {
-            from: Bound::Min,
+            from,
             to: Bound::At(self.old_day().end()),
         }
     }

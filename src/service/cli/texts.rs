@@ -40,10 +40,15 @@ pub(super) fn first_insert(inbox: &Inbox) -> String {
          you repeat it:\n\n  {}\n\n",
         example_insert_sql(inbox.name(), Day::containing(clock::now()))
     );
-    if inbox.partition_by == PartitionBy::InboxDay {
-        text += &format!("{NO_CONFLICT_TARGET}\n");
-    }
-    text
+    text += match inbox.partition_by {
+        PartitionBy::InboxDay => NO_CONFLICT_TARGET,
+        PartitionBy::MessageId => {
+            "Every message id must be a UUIDv7. The insert of another id, or of one that is older \
+             than the retention period, fails with 23514, \"no partition of relation found for \
+             row\". See docs/uuidv7.md."
+        }
+    };
+    text + "\n"
 }
 
 /// The last lines of `inboxd init` and `inboxd adopt`. Empty if there is no inbox to maintain.

@@ -1,13 +1,13 @@
 //! Reports maintenance that is due but not done: missing partitions, expired partitions that cannot
 //! be removed, and an outdated duplicate filter.
 
-use chrono::TimeDelta;
+use chrono::{DateTime, TimeDelta, Utc};
 
 use super::{Problem, ProblemKind, remedies};
 use crate::service::{
     error::{Error, ErrorKind},
     format::{count, date, rounded, time},
-    inbox::{Day, Inbox, Partition, Stage},
+    inbox::{Bound, Day, Inbox, Partition, PartitionBy, Stage},
     plan::{Action, Phase, Step, Target, plan},
     postgres::{
         RunRecord, StepRecord, catalog::statistics::StatisticsByTable, ddl::lock_limits,
@@ -172,7 +172,35 @@ impl<'a> DueSteps<'a> {
                  day.",
             )
         };
-        Some(self.with_cause_and_remedy(Phase::Provide, problem))
+        let mut problem = self.with_cause_and_remedy(Phase::Provide, problem);
+        if let Some(advice) = self.advice_on_skipped_days(first_start) {
+            problem.remedy = problem.remedy.map(|remedy| format!("{advice} {remedy}"));
+        }
+        Some(problem)
+    }
+
+    /// After an outage that is longer than the retention period, a run creates no partitions for
+    /// its first days. A UUIDv7 inbox then keeps rejecting the messages that have waited longest.
+    fn advice_on_skipped_days(&self, first_created: DateTime<Utc>) -> Option<String> {
+        let partitions = self.inbox.partitions.iter();
+        let skipped_from = partitions
+            .map(|partition| partition.range.to)
+            .filter(|end| *end <= Bound::At(first_created))
+            .fold(self.inbox.stored.removed_until, Ord::max)
+            .instant()?;
+        if self.inbox.partition_by != PartitionBy::MessageId || skipped_from >= first_created {
+            return None;
+        }
+
+        let days = (self.observation.now - skipped_from).num_days() + 1;
+        let raise = self.inboxd.with("policy").with_inbox(self.inbox.name());
+        Some(format!(
+            "First raise the retention period with {}, and in your configuration if that sets it. \
+             Otherwise the ids from {} until {} will still fail.",
+            raise.with(format!("--retention {days}d")),
+            time(skipped_from),
+            time(first_created)
+        ))
     }
 
     /// The days that need a partition, except those detached by hand: `lost_partitions` reports

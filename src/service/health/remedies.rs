@@ -265,7 +265,9 @@ fn advice(defect: &Defect, inbox: &QualifiedName, inboxd: &Command) -> Option<St
             format!(
                 "Stop the consumers, detach the default partition {partition}, and start a \
                  maintenance run. Then insert its unexpired rows into the inbox again, or their \
-                 duplicates will be accepted."
+                 duplicates will be accepted. If it holds only the processed backlog of a UUIDv7 \
+                 inbox, you can drop it instead, as in docs/uuidv7.md. But if you raise the \
+                 retention period afterwards, redeliveries of that backlog are accepted as new."
             )
         }
         Defect::IncomingForeignKeys(keys) => advice_on_foreign_objects(

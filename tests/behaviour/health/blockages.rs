@@ -163,7 +163,12 @@ async fn a_locked_inbox_is_reported_without_a_consumer_and_across_a_restart() {
     site.service.signal("TERM");
     site.service.ended().await;
     site.service = site.scenario.inboxd(&["serve"]).start();
-    let is_checked = async || site.service.status().await.filter(|it| it["stale"] == false);
+    let is_checked = async || {
+        site.service
+            .status()
+            .await
+            .filter(|it| it["stale"] == false)
+    };
     let first = eventually("the first health check", is_checked).await;
     assert_eq!(first["problems"][0]["title"], LOCKED, "{first}");
 
@@ -204,7 +209,9 @@ async fn a_blockage_that_stays_is_reported_within_90_seconds_and_short_ones_neve
         Box::pin(short_locks_raise_no_alarm(UUIDV7, "lock inbox", duplicate)),
         Box::pin(short_locks_raise_no_alarm(UUIDV7, UPDATE, duplicate)),
         Box::pin(a_row_lock_is_reported_although_the_consumer_pauses(UPDATE)),
-        Box::pin(a_row_lock_is_reported_although_the_consumer_pauses(&consumer)),
+        Box::pin(a_row_lock_is_reported_although_the_consumer_pauses(
+            &consumer
+        )),
         Box::pin(blockers_that_replace_each_other_are_reported()),
         Box::pin(a_locked_inbox_is_reported_without_a_consumer_and_across_a_restart()),
         Box::pin(a_locked_old_partition_is_reported_while_new_messages_commit()),

@@ -196,6 +196,76 @@ async fn a_backlog_that_is_too_old_is_explained_and_can_be_processed_with_the_re
 }
 
 #[tokio::test]
+async fn after_an_outage_that_outlasts_the_retention_the_remedy_lets_the_stalled_message_in() {
+    let scenario = Scenario::inbox_with(&[UUIDV7, "--retention=2d", "--ahead=1"]).await;
+    let remedy = async || {
+        let status = scenario.inboxd(&["status", "--json"]).run().await.json();
+        status["problems"][0]["remedy"].to_string()
+    };
+    scenario.skip_days(4);
+    assert!(!remedy().await.contains("retention"));
+
+    scenario.skip_days(8);
+    let stalled = insert_id(later_message_id(2, 2));
+    assert!(remedy().await.contains("--retention 11d"));
+    scenario.follow_remedy().await;
+    scenario.run().await;
+    assert_eq!(scenario.problems().await, [""; 0]);
+    assert_eq!(attempt(&scenario.app, &stalled).await, Ok(1));
+}
+
+#[tokio::test]
+#[ignore = "slow"]
+async fn a_backlog_survives_a_longer_retention_only_if_its_rows_are_moved() {
+    for (is_moved, rows) in [(true, 0), (false, 1)] {
+        let scenario = Scenario::inbox_with(&[UUIDV7, "--retention=1d", "--ahead=1"]).await;
+        scenario.skip_days(5);
+        follow_recipe(&scenario, "Processing an old backlog", 0).await;
+        let message = insert_id(later_message_id(2, 2));
+        assert_eq!(attempt(&scenario.app, &message).await, Ok(1));
+        let status = scenario.inboxd(&["status", "--json"]).run().await.stdout;
+        assert!(status.contains("backlog are accepted as new"), "{status}");
+
+        if is_moved {
+            let detach = "alter table inbox detach partition inbox_backlog";
+            scenario.app.execute(detach).await;
+        } else {
+            follow_recipe(&scenario, "Processing an old backlog", 1).await;
+        }
+        scenario.ok(&["policy", "--retention=10d"]).await;
+        scenario.run().await;
+        if is_moved {
+            let insert = "insert into inbox table inbox_backlog";
+            scenario.app.execute(insert).await;
+        }
+        assert_eq!(attempt(&scenario.app, &message).await, Ok(rows));
+    }
+}
+
+#[tokio::test]
+async fn an_adopted_empty_table_rejects_old_ids_at_once_as_init_says_of_a_new_inbox() {
+    let scenario = Scenario::empty().await;
+    let flags = [UUIDV7, "--retention=2d", "--ahead=1"];
+    let table = "create unlogged table inbox (message_id uuid primary key, topic text)";
+    scenario.app.execute(table).await;
+    scenario
+        .ok(&[&["adopt", "--yes"], &flags[..]].concat())
+        .await;
+    let init = [&["init", "--inbox=new"], &flags[..]].concat();
+    let text = scenario.ok(&init).await.stdout;
+    assert!(text.contains("must be a UUIDv7"), "{text}");
+
+    let status = scenario.ok(&["status", "--json"]).await.json();
+    for inbox in [0, 1].map(|index| &status["inboxes"][index]) {
+        assert_eq!(inbox["accepts_ids_from"], "2027-02-27T00:00:00Z");
+    }
+    for (day, result) in [(-2, Err(NO_PARTITION.into())), (-1, Ok(1))] {
+        let insert = insert_id(bound(day, 0));
+        assert_eq!(attempt(&scenario.app, &insert).await, result);
+    }
+}
+
+#[tokio::test]
 async fn the_way_back_leads_to_an_ordinary_table_that_can_be_adopted_in_the_other_mode() {
     let scenario = Scenario::inbox_with(&[UUIDV7, "--retention=1d", "--ahead=1"]).await;
     let undo = scenario.inboxd(&["adopt", "--undo", "--yes"]).run().await;

@@ -194,7 +194,6 @@ pub(super) fn check_defects(undo: &Undo, inbox: &Inbox, moves: &Moves) -> Vec<Fi
             Defect::MissingKey { .. }
             | Defect::OtherUniqueIndexes(_)
             | Defect::DefaultPartition(_)
-            | Defect::IncomingForeignKeys(_)
             | Defect::OtherOwner { .. }
             | Defect::UnreadablePolicy => findings.push(explain_defect(defect)),
             // These are harmless if no row moves. `--accept-moves` accepts the `after` triggers.

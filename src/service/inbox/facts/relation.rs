@@ -68,8 +68,10 @@ impl Relation {
     }
 
     /// Whether this is the user's original table, which `inboxd adopt` attached from `MINVALUE`.
+    /// Only an empty table in a UUIDv7 inbox gets a lower bound, and is recognised by its name.
     pub(crate) fn is_adopted(&self) -> bool {
-        self.range().is_some_and(|range| range.from == Bound::Min)
+        self.range()
+            .is_some_and(|range| range.from == Bound::Min || self.name.name.ends_with("_adopted"))
     }
 
     /// The foreign keys by which other tables reference this partition alone.
