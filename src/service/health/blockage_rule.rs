@@ -8,7 +8,7 @@ use std::{
 };
 
 use super::{Problem, ProblemKind};
-use crate::service::postgres::catalog::stalls::Writer;
+use crate::service::postgres::catalog::{blockers::Blocker, stalls::Writer};
 
 /// A blockage is reported once it has lasted this long.
 pub(super) const PATIENCE: Duration = Duration::from_secs(30);
@@ -47,18 +47,10 @@ pub(super) struct Blockages {
 #[derive(Default)]
 pub(super) struct Look {
     /// The transactions that hold or await a table lock which blocks inserts.
-    pub(super) lockers: Vec<Transaction>,
+    pub(super) lockers: Vec<Blocker>,
     pub(super) writers: Vec<Writer>,
     /// `None` if the server does not count the inbox's rows.
     pub(super) counters: Option<Counters>,
-}
-
-/// An open transaction.
-pub(super) struct Transaction {
-    pub(super) id: String,
-    /// The transaction's session, or [`Writer::PREPARED`].
-    pub(super) pid: i32,
-    pub(super) description: String,
 }
 
 /// The server's statistics of an inbox. They show the transactions that end between two looks.
@@ -100,12 +92,7 @@ struct Sighting {
 
 impl Blockages {
     /// Records a look at each inbox. `open` has all open transactions of the database.
-    pub(super) fn record(
-        &mut self,
-        looks: BTreeMap<u32, Look>,
-        open: &[Transaction],
-        now: Instant,
-    ) {
+    pub(super) fn record(&mut self, looks: BTreeMap<u32, Look>, open: &[Blocker], now: Instant) {
         let mut previous = std::mem::take(&mut self.watches);
         for (inbox, look) in looks {
             let watch = previous.remove(&inbox).unwrap_or_default();
@@ -181,7 +168,7 @@ impl Blockages {
 }
 
 impl Watch {
-    fn advance(self, look: Look, open: &[Transaction], now: Instant) -> Self {
+    fn advance(self, look: Look, open: &[Blocker], now: Instant) -> Self {
         let has_committed = look.shows_commit_since(&self.last_look);
         let has_got_through = look.shows_progress_since(&self.last_look);
 
@@ -226,21 +213,15 @@ impl Watch {
 }
 
 impl Look {
-    /// Whether this look begins a count.
-    pub(super) fn is_suspicious(&self) -> bool {
-        let may_be_stuck = |writer: &Writer| writer.wait.is_some() || writer.is_in_doubt;
-        !self.lockers.is_empty() || self.writers.iter().any(may_be_stuck)
-    }
-
     fn locks(&self) -> Option<Sighting> {
         let oldest = self.lockers.first()?;
         Some(Sighting {
             blockers: self.lockers.iter().map(|it| it.id.clone()).collect(),
-            causes: vec![oldest.description.clone()],
+            causes: vec![format!("{oldest}.")],
         })
     }
 
-    fn waits(&self, open: &[Transaction]) -> Option<Sighting> {
+    fn waits(&self, open: &[Blocker]) -> Option<Sighting> {
         let waiters: Vec<&Writer> = self.waiters().collect();
         if waiters.is_empty() {
             return None;
@@ -251,12 +232,13 @@ impl Look {
 
         // A consumer that waits itself is only a part of the queue.
         let heads = open.iter().filter(|other| {
-            waiters.iter().any(|it| it.blockers.contains(&other.pid))
+            let pid = other.pid.unwrap_or(Writer::PREPARED);
+            waiters.iter().any(|it| it.blockers.contains(&pid))
                 && waiters.iter().all(|it| it.id != other.id)
         });
         for head in heads {
             if sighting.blockers.len() < MAX_NAMED {
-                sighting.causes.push(head.description.clone());
+                sighting.causes.push(format!("{head}."));
             }
             sighting.blockers.push(head.id.clone());
         }
@@ -319,7 +301,7 @@ impl Count {
     /// still counts, unless a consumer has got through or no successor has appeared in time.
     fn carry_over(
         mut self,
-        remaining: &[Transaction],
+        remaining: &[Blocker],
         has_got_through: bool,
         now: Instant,
     ) -> Option<Self> {
@@ -412,12 +394,10 @@ mod tests {
         NoCounters,
     }
 
-    fn transaction(pid: i32) -> Transaction {
-        Transaction {
-            id: pid.to_string(),
-            pid,
-            description: String::new(),
-        }
+    fn transaction(pid: i32) -> Blocker {
+        let mut blocker = Blocker::default();
+        (blocker.id, blocker.pid) = (pid.to_string(), Some(pid));
+        blocker
     }
 
     fn writer(pid: i32, blocker: Option<i32>) -> Writer {

@@ -10,7 +10,7 @@ use tokio::time::sleep;
 
 use super::{
     ProblemKind, Status,
-    blockage_rule::{Blockages, Counters, GLANCE, Look, PATIENCE, Transaction},
+    blockage_rule::{Blockages, Counters, GLANCE, Look, PATIENCE},
     problem,
 };
 use crate::service::{
@@ -19,7 +19,7 @@ use crate::service::{
     postgres::{
         OpenProblem, Session, Store,
         catalog::{
-            blockers::{self, Blocker},
+            blockers,
             stalls::{self, Writer},
             statistics,
         },
@@ -93,19 +93,21 @@ async fn look(
     mut writers: Vec<Writer>,
     now: Instant,
 ) -> Result<()> {
-    let locks = blockers::locks_of_all_transactions(session).await?;
+    let mut locks = blockers::locks_of_all_transactions(session).await?;
 
     let mut looks = BTreeMap::new();
     let mut counted = Vec::new();
     for table in observation.inboxes.iter().map(|inbox| &inbox.parent) {
+        let lockers = locks.iter().filter(|lock| lock.blocks_inserts_into(table));
         let look = Look {
-            lockers: transactions(locks.iter().filter(|lock| lock.blocks_inserts_into(table))),
+            lockers: lockers.cloned().collect(),
             writers: writers.extract_if(.., |it| it.inbox == table.oid).collect(),
             counters: None,
         };
         // Citus counts the rows of a distributed inbox only on its workers.
         let has_counters = observation.server.counts_rows && !table.is_distributed();
-        if has_counters && (look.is_suspicious() || blockages.is_watching(table.oid)) {
+        let is_in_use = !look.lockers.is_empty() || !look.writers.is_empty();
+        if has_counters && (is_in_use || blockages.is_watching(table.oid)) {
             counted.push(table.oid);
         }
         looks.insert(table.oid, look);
@@ -117,22 +119,10 @@ async fn look(
             found_rows: table.fetched,
         });
     }
-    blockages.record(looks, &transactions(locks.iter()), now);
+    // There is a row for each lock, but a transaction should be named only once.
+    locks.dedup_by(|a, b| a.id == b.id);
+    blockages.record(looks, &locks, now);
     Ok(())
-}
-
-/// Returns the transactions that have these locks. The locks of each are next to each other.
-fn transactions<'a>(locks: impl Iterator<Item = &'a Blocker>) -> Vec<Transaction> {
-    let mut locks: Vec<&Blocker> = locks.collect();
-    locks.dedup_by_key(|lock| &lock.id);
-    locks
-        .into_iter()
-        .map(|lock| Transaction {
-            id: lock.id.clone(),
-            pid: lock.pid.unwrap_or(Writer::PREPARED),
-            description: format!("{lock}."),
-        })
-        .collect()
 }
 
 /// Commits a small write if there is reason to think that commits hang.

@@ -290,7 +290,7 @@ mod tests {
     fn no_detach_begins_while_a_foreign_key_references_the_partition() {
         let key = || vec![TableObject::new(&name("orders"), &id("fkey"))];
         cases! {
-            given facts = due(Facts::by_message_id()).with(|facts| facts.row(18).is_removing = true);
+            given facts = due(Facts::by_message_id());
             check brief(remove(&facts.inbox(), facts.conditions));
 
             facts.table.incoming_foreign_keys = key() => "";
@@ -299,6 +299,7 @@ mod tests {
             {
                 facts.table.incoming_foreign_keys = key();
                 facts.partition(18).is_detach_pending = true;
+                facts.row(18).is_removing = true;
             } => "finalize the detach of 18, drop 18";
         }
     }

@@ -17,6 +17,8 @@ use crate::support::{
 
 const LOCKED: &str = "inbox: inserts are waiting for a lock";
 const UPDATE: &str = "update accounts set balance = 1";
+/// After an update, those who wait would race for the new row. This lock serves them in order.
+const LOCK_ROW: &str = "select from accounts for update";
 const LOCK_TIMEOUT: &str = "55P03";
 
 const LIMIT: Duration = Duration::from_secs(30);
@@ -111,7 +113,7 @@ async fn short_locks_raise_no_alarm(mode: &str, lock: &str, message: impl Fn(u32
 
     let mut holder = site.scenario.open_transaction(lock).await;
     for number in 11..16 {
-        let work = format!("{}; {UPDATE}", message(number));
+        let work = format!("set lock_timeout = '60s'; {}; {UPDATE}", message(number));
         let batch_job = async {
             for _ in 0..10 {
                 assert!(site.is_healthy().await, "{}", site.service.log());
@@ -204,10 +206,10 @@ async fn a_blockage_that_stays_is_reported_within_90_seconds_and_short_ones_neve
     let consumer = format!("{}; {UPDATE}", new_message(3));
     let duplicate = |_| insert(1);
     tokio::join!(
-        Box::pin(short_locks_raise_no_alarm(GUARDED, UPDATE, new_message)),
+        Box::pin(short_locks_raise_no_alarm(GUARDED, LOCK_ROW, new_message)),
         Box::pin(short_locks_raise_no_alarm(GUARDED, "lock inbox", duplicate)),
         Box::pin(short_locks_raise_no_alarm(UUIDV7, "lock inbox", duplicate)),
-        Box::pin(short_locks_raise_no_alarm(UUIDV7, UPDATE, duplicate)),
+        Box::pin(short_locks_raise_no_alarm(UUIDV7, LOCK_ROW, duplicate)),
         Box::pin(a_row_lock_is_reported_although_the_consumer_pauses(UPDATE)),
         Box::pin(a_row_lock_is_reported_although_the_consumer_pauses(
             &consumer

@@ -141,10 +141,12 @@ async fn a_detach_that_was_pending_before_the_foreign_key_is_finished() {
 async fn a_foreign_key_that_comes_after_the_plan_stops_the_detach() {
     let scenario = with_expired_partition(UUIDV7).await;
     // The run creates a partition before it detaches one.
-    let add_key_during_run = "create function add_key() returns event_trigger language plpgsql as $$
+    let add_key_during_run =
+        "create function add_key() returns event_trigger language plpgsql as $$
         begin
-          if to_regclass('public.orders') is null and to_regclass('inboxd_partitions.inbox_2027_03_05')
-             in (select inhrelid from pg_inherits) then
+          if to_regclass('public.orders') is null and exists (
+            select from pg_class where relname = 'inbox_2027_03_05' and relispartition
+          ) then
             create table public.orders (message_id uuid references public.inbox);
           end if;
         end $$;

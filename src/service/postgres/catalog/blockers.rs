@@ -55,7 +55,7 @@ pub(crate) enum Awaited<'a> {
 }
 
 /// Another transaction's lock. Details of other roles' sessions need `pg_read_all_stats`.
-#[derive(Deserialize)]
+#[derive(Clone, Default, Deserialize)]
 pub(crate) struct Blocker {
     pub(crate) id: String,
     pub(crate) pid: Option<i32>,
