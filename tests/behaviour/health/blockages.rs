@@ -1,10 +1,13 @@
 //! The service reports a blockage once it has lasted for 30 seconds, whatever its cause. Each case
 //! has to wait that long, so they all wait side by side in one test.
 
-use std::time::{Duration, Instant};
+use std::{
+    thread::{self, Scope},
+    time::{Duration, Instant},
+};
 
 use sqlx::PgConnection;
-use tokio::time::sleep;
+use tokio::{runtime::Builder, time::sleep};
 
 use super::stalls::{STALLED, require_standby, with_worker};
 use crate::support::{
@@ -200,23 +203,48 @@ async fn an_idle_server_without_its_synchronous_standby_is_reported() {
     site.service.wait_for_status("healthy").await;
 }
 
-#[tokio::test]
+/// Runs a case on a thread of its own. The start of a server blocks its thread for so long that the
+/// service of another case would close a connection on which it awaits a request.
+fn start<'scope>(scope: &'scope Scope<'scope, '_>, case: impl AsyncFnOnce() + Send + 'scope) {
+    scope.spawn(|| {
+        let runtime = Builder::new_current_thread().enable_all().build().unwrap();
+        runtime.block_on(Box::pin(case()));
+    });
+}
+
+#[test]
 #[ignore = "slow"]
-async fn a_blockage_that_stays_is_reported_within_90_seconds_and_short_ones_never() {
-    let consumer = format!("{}; {UPDATE}", new_message(3));
-    let duplicate = |_| insert(1);
-    tokio::join!(
-        Box::pin(short_locks_raise_no_alarm(GUARDED, LOCK_ROW, new_message)),
-        Box::pin(short_locks_raise_no_alarm(GUARDED, "lock inbox", duplicate)),
-        Box::pin(short_locks_raise_no_alarm(UUIDV7, "lock inbox", duplicate)),
-        Box::pin(short_locks_raise_no_alarm(UUIDV7, LOCK_ROW, duplicate)),
-        Box::pin(a_row_lock_is_reported_although_the_consumer_pauses(UPDATE)),
-        Box::pin(a_row_lock_is_reported_although_the_consumer_pauses(
-            &consumer
-        )),
-        Box::pin(blockers_that_replace_each_other_are_reported()),
-        Box::pin(a_locked_inbox_is_reported_without_a_consumer_and_across_a_restart()),
-        Box::pin(a_locked_old_partition_is_reported_while_new_messages_commit()),
-        Box::pin(an_idle_server_without_its_synchronous_standby_is_reported()),
-    );
+fn a_blockage_that_stays_is_reported_within_90_seconds_and_short_ones_never() {
+    let duplicate: fn(u32) -> String = |_| insert(1);
+    thread::scope(|scope| {
+        for (mode, lock, message) in [
+            (GUARDED, "lock inbox", duplicate),
+            (UUIDV7, "lock inbox", duplicate),
+            (UUIDV7, LOCK_ROW, duplicate),
+            (GUARDED, LOCK_ROW, new_message),
+        ] {
+            start(scope, move || {
+                short_locks_raise_no_alarm(mode, lock, message)
+            });
+        }
+        let consumer = format!("{}; {UPDATE}", new_message(3));
+        for blocker in [UPDATE.to_owned(), consumer] {
+            start(scope, async move || {
+                a_row_lock_is_reported_although_the_consumer_pauses(&blocker).await;
+            });
+        }
+        start(scope, blockers_that_replace_each_other_are_reported);
+        start(
+            scope,
+            a_locked_inbox_is_reported_without_a_consumer_and_across_a_restart,
+        );
+        start(
+            scope,
+            a_locked_old_partition_is_reported_while_new_messages_commit,
+        );
+        start(
+            scope,
+            an_idle_server_without_its_synchronous_standby_is_reported,
+        );
+    });
 }
