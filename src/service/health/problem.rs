@@ -62,6 +62,7 @@ pub(crate) enum ProblemKind {
     Filter,
     ForeignConstraint,
     ForeignIndex,
+    ForeignKey,
     ForeignRule,
     ForeignTrigger,
     Guard,
