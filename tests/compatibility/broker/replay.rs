@@ -19,6 +19,9 @@ const REPLAYED_DAYS_AGO: [usize; 2] = [1, 3];
 const ROWS_OF_REPLAYED_DAY: usize = 100_000;
 const ROWS_OF_OTHER_DAY: usize = 10_000;
 
+/// The messages at the start of a replay. They include the first batches, which are not looked up.
+const START: usize = 10_000;
+
 pub(super) async fn compare(broker: impl Broker) {
     println!("\nreplays: median and range of {ROUNDS} rounds");
     for retention_days in [7, 90] {
@@ -26,23 +29,17 @@ pub(super) async fn compare(broker: impl Broker) {
         for days_ago in REPLAYED_DAYS_AGO {
             let name = format!("retention of {retention_days} days, {days_ago} days ago");
             let rounds = measure(&broker, &scenario, days_ago).await;
-            print(
-                &format!("{name}: ordinary table"),
-                0,
-                rounds.map(|round| round.ordinary_rate),
-            );
-            print(
-                &format!("{name}: inbox"),
-                0,
-                rounds.map(|round| round.inbox_rate),
-            );
-            let ratios = rounds.map(|round| round.inbox_rate / round.ordinary_rate);
-            print(&format!("{name}: inbox / ordinary table"), 2, ratios);
-            print(
-                &format!("{name}: dead rows (%)"),
-                1,
-                rounds.map(|round| round.dead_percent),
-            );
+            let show = |what: &str, digits, figure: fn(Round) -> f64| {
+                print(&format!("{name}: {what}"), digits, rounds.map(figure));
+            };
+            show("ordinary table", 0, |round| round.ordinary.whole);
+            show("inbox / ordinary", 2, |round| {
+                round.inbox.whole / round.ordinary.whole
+            });
+            show("the same after the start", 2, |round| {
+                round.inbox.after_start / round.ordinary.after_start
+            });
+            show("dead rows (%)", 1, |round| round.dead_percent);
         }
     }
 }
@@ -86,9 +83,16 @@ fn id_sql(days_ago: usize) -> String {
 
 #[derive(Clone, Copy, Default)]
 struct Round {
-    ordinary_rate: f64,
-    inbox_rate: f64,
+    ordinary: Rates,
+    inbox: Rates,
     dead_percent: f64,
+}
+
+/// Messages per second.
+#[derive(Clone, Copy, Default)]
+struct Rates {
+    whole: f64,
+    after_start: f64,
 }
 
 async fn measure(broker: &impl Broker, scenario: &Scenario, days_ago: usize) -> [Round; ROUNDS] {
@@ -108,9 +112,9 @@ async fn measure(broker: &impl Broker, scenario: &Scenario, days_ago: usize) -> 
         for is_inbox in [number % 2 == 0, number % 2 == 1] {
             if is_inbox {
                 let inbox = inbox("inbox").with_replay_lookup();
-                round.inbox_rate = replay(broker, database, inbox, &ids).await;
+                round.inbox = replay(broker, database, inbox, &ids).await;
             } else {
-                round.ordinary_rate = replay(broker, database, inbox("ordinary"), &ids).await;
+                round.ordinary = replay(broker, database, inbox("ordinary"), &ids).await;
             }
         }
         let moved = database.value::<i64>(count_today).await - rows_before;
@@ -121,9 +125,8 @@ async fn measure(broker: &impl Broker, scenario: &Scenario, days_ago: usize) -> 
     rounds
 }
 
-/// Returns the messages per second from the arrival of the first to that of the last. That includes
-/// the first batches, which are not looked up.
-async fn replay(broker: &impl Broker, database: &Database, inbox: Inbox, ids: &[Uuid]) -> f64 {
+/// Publishes the messages, and measures the rate at which the consumer receives them.
+async fn replay(broker: &impl Broker, database: &Database, inbox: Inbox, ids: &[Uuid]) -> Rates {
     for ids in ids.chunks(1_000) {
         let messages: Vec<_> = ids.iter().map(|id| message(id, "sound")).collect();
         broker.publish(&messages).await;
@@ -153,5 +156,10 @@ async fn replay(broker: &impl Broker, database: &Database, inbox: Inbox, ids: &[
     timeout(PATIENCE, run).await.unwrap().unwrap();
 
     let arrivals = arrivals.lock().unwrap();
-    ids.len() as f64 / (arrivals[ids.len() - 1] - arrivals[0]).as_secs_f64()
+    let rate =
+        |times: &[Instant]| times.len() as f64 / (times[times.len() - 1] - times[0]).as_secs_f64();
+    Rates {
+        whole: rate(&arrivals),
+        after_start: rate(&arrivals[START..]),
+    }
 }
