@@ -98,7 +98,7 @@ pub struct Inbox {
     retention: Option<TimeDelta>,
     /// The columns and keys of the table, once they have been read. Clones share them.
     cached_table: Arc<Mutex<Option<Arc<Table>>>>,
-    /// Each kind of error has its own, so that a frequent one does not hide the others.
+    /// Warnings are limited for each kind of error, so that a frequent kind does not hide others.
     split_warnings: Arc<Mutex<HashMap<ErrorKind, SplitWarnings>>>,
     replay_lookup: Option<Arc<ReplayLookup>>,
 }

@@ -247,7 +247,7 @@ async fn roll_back(connection: &mut PgConnection) -> sqlx::Result<()> {
     queue_rollback(connection);
     // The ping sends the queued rollback, and waits for its answer.
     match connection.ping().await {
-        // This is the answer to a statement that was abandoned. That of the rollback follows.
+        // This error belongs to an abandoned statement. The answer to the rollback comes next.
         Err(error) if classify::is_statement_timeout(&error) => connection.ping().await,
         result => result,
     }

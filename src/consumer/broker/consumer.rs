@@ -172,7 +172,8 @@ impl Consumer {
     /// The process needs more than that, because a running transaction has a copy of its payloads,
     /// and the source has buffers. On Kafka, those take up to 32 MiB, plus librdkafka's
     /// `queued.max.messages.kbytes` (64 MiB) and `fetch.max.bytes` (50 MiB) for each broker. With
-    /// records of 500 kB and a stalled handler, we measured 316 MB, or 149 MB with a limit of 4 MiB.
+    /// records of 500 kB and a stalled handler, we measured 316 MB, or 149 MB with a limit of 4
+    /// MiB.
     pub fn with_prefetch_bytes(mut self, bytes: usize) -> Self {
         self.settings.demand.prefetch_bytes = bytes.max(1);
         self

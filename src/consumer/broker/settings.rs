@@ -36,7 +36,7 @@ pub(crate) struct Settings {
     /// Whether the inbox's key has the name. The check at the start finds that out.
     pub(crate) is_name_in_key: bool,
     pub(crate) inbox: Inbox,
-    /// The check at the start chooses them.
+    /// The server's time limits for each transaction, as the check at the start has chosen them.
     pub(in crate::consumer) server_limits: ServerLimits,
     pub(crate) pool: PgPool,
     pub(crate) id_source: IdSource,

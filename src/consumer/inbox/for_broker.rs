@@ -1,4 +1,5 @@
-//! What a broker's consumer may ask of an [`Inbox`], in addition to [`Inbox::transact`].
+//! What a broker's consumer may ask of an [`Inbox`], in addition to [`Inbox::transact`] and
+//! [`Inbox::report_split`].
 
 use std::{collections::BTreeSet, time::Duration};
 

@@ -1,21 +1,22 @@
-//! Decides whether a message is at fault if an inbox that is partitioned by the time in its ids has
-//! no partition for it. Otherwise the partitions may be used up, and the message has to wait.
+//! Decides whether a message is at fault when a UUIDv7 inbox has no partition for its id. If it is
+//! not, the partitions may be used up, and the message has to wait.
 
 use chrono::{DateTime, TimeDelta, Utc};
 
 use crate::consumer::{BoxError, Failure, MessageId};
 
-/// No producer's clock is taken to be further ahead than this.
+/// How far ahead a producer's clock may be.
 const MAX_AHEAD: TimeDelta = TimeDelta::days(1);
 
-/// No id that begins with a real time, as a ULID does, is taken to be older than this.
+/// An id other than a UUIDv7 can begin with a real time, as a ULID does. If that time is older than
+/// this, the bits are assumed to be random.
 const MAX_AGE: TimeDelta = TimeDelta::days(365);
 
 /// Reads the first 48 bits of the id as a time, as the bounds of the partitions do. Fails if:
 ///
 /// 1. The id is a UUIDv7, and older than the retention period, if that is known.
 /// 2. The id is over a day ahead.
-/// 3. The id is no UUIDv7, and older than a year or than the retention period.
+/// 3. The id is not a UUIDv7, and is older than a year or than the retention period.
 ///
 /// Only the first is a final rejection, so that an expired backlog does not pause a consumer. The
 /// others may come from a wrong clock or a wrong source of ids.

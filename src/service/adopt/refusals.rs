@@ -262,7 +262,8 @@ pub(super) fn check_may_alter_publication(
     ))
 }
 
-/// An exception follows the table and not its name, and PostgreSQL allows none for a partition.
+/// Refuses a table that a publication names in `except`. That exception stays with the original
+/// table when another one takes its name, and PostgreSQL allows no exception for a partition.
 pub(super) fn publication_exception(name: &str) -> Finding {
     Finding::refusal(
         format!(

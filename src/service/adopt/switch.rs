@@ -94,8 +94,8 @@ impl Switch<'_> {
         }
     }
 
-    /// The range of the old table. An empty one takes no older UUIDv7 ids than a new inbox would,
-    /// so that a user's tests meet that limit at once.
+    /// The range of the old table. In a UUIDv7 inbox, an empty table rejects the same old ids as a
+    /// new inbox would, so that a user's tests meet that limit at once.
     fn old_range(&self) -> Range {
         let from = match self.inbox.policy().retention {
             Some(retention) if !self.is_guarded() && !self.has_rows => {

@@ -1,5 +1,8 @@
-//! Decides from repeated looks at the database whether an inbox is blocked. [`Blockages`] has the
-//! rule, and `blockages.rs` takes the looks.
+//! Decides whether an inbox is blocked. [`Blockages`] has the rule.
+//!
+//! A *look* is one reading of the database's locks and waits, which `blockages.rs` takes. The
+//! service takes one in each health check. A check that cannot wait for later ones, such as
+//! `inboxd status`, takes a quick series of looks instead, which is called a *glance*.
 
 use std::{
     collections::BTreeMap,
@@ -13,10 +16,11 @@ use crate::service::postgres::catalog::{blockers::Blocker, stalls::Writer};
 /// A blockage is reported once it has lasted this long.
 pub(super) const PATIENCE: Duration = Duration::from_secs(30);
 
-/// The limit for a check that cannot wait for later ones, and the time limit of a test commit.
+/// How long a blockage must last to be reported by a glance. It also limits a test commit.
 pub(super) const GLANCE: Duration = Duration::from_secs(2);
 
-/// A glance outlasts a break of this length, in which a consumer that has timed out tries again.
+/// A glance continues through a break of this length, so that a consumer that has timed out can try
+/// again.
 const MAX_GAP: Duration = Duration::from_millis(250);
 
 /// The number of waiting sessions, and of blocking ones, that a problem names.
@@ -37,7 +41,7 @@ const NOBODY_COMMITS: &str = "consumers are waiting, and none of them commits";
 pub(super) struct Blockages {
     /// The inboxes with a running count, by their oid.
     watches: BTreeMap<u32, Watch>,
-    /// The time in which every test commit has hung.
+    /// The period since the first of an unbroken series of test commits that have hung.
     hanging_commits: Option<Range<Instant>>,
     /// The limit is only [`GLANCE`] for the counts that had begun by this time.
     glance_ended_at: Option<Instant>,
@@ -71,9 +75,9 @@ struct Watch {
     doubt: Option<Count>,
 }
 
-/// One blockage.
+/// Measures how long one blockage has lasted.
 struct Count {
-    /// From its start until it was last seen.
+    /// From the start of the blockage until it was last seen.
     period: Range<Instant>,
     /// The blocking transactions that are still open, and when each was first seen.
     blockers: BTreeMap<String, Instant>,
@@ -242,7 +246,7 @@ impl Look {
             }
             sighting.blockers.push(head.id.clone());
         }
-        // No transaction is in the way of a commit, so its wait ends with its own.
+        // No other transaction blocks a hanging commit, so it counts as its own blocker.
         let commits = waiters.iter().filter(|waiter| waiter.is_committing);
         sighting.blockers.extend(commits.map(|it| it.id.clone()));
         Some(sighting)
@@ -335,8 +339,9 @@ impl Count {
         self.period.end - self.period.start
     }
 
-    /// Whether there is still reason to report it. While the consumers pause, a successor is
-    /// invisible. It is assumed if there has been one before, so that the alarm stays steady.
+    /// Whether the blockage is still in effect. While the consumers pause, no look can see whether
+    /// another transaction has replaced the blocker. If that has happened before, it is assumed to
+    /// have happened again, so that the alarm stays steady.
     fn continues(&self) -> bool {
         !self.blockers.is_empty() || self.has_changed_hands
     }

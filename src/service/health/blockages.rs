@@ -73,8 +73,9 @@ pub(super) fn is_any_open(inboxes: &[Inbox], open: &[OpenProblem]) -> bool {
     })
 }
 
-/// Consumers that change the same row take turns, and a slow handler lets the others wait for
-/// longer than a glance. So such a wait counts only if the server says that it is over the limit.
+/// Ignores short waits of one consumer for another. Consumers that change the same row take turns,
+/// and a slow handler can keep the others waiting for longer than a glance. Such a wait therefore
+/// counts only if the server reports that it has lasted for [`PATIENCE`].
 fn excuse_short_queues(writers: &mut [Writer]) {
     let consumers: Vec<i32> = writers.iter().map(|writer| writer.pid).collect();
     for writer in writers.iter_mut().filter(|writer| !writer.is_committing) {

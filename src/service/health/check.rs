@@ -230,7 +230,8 @@ impl Checker {
         last_run: Option<RunRecord>,
         open_problems: &[OpenProblem],
     ) -> Result<Evidence> {
-        // The counts are lost with a restart or a connection, which must not interrupt an alarm.
+        // A restart or a new connection loses the durations of blockages. A glance then keeps an
+        // open alarm from ending and beginning again.
         let resumes_alarm = std::mem::take(&mut self.is_first_check)
             && blockages::is_any_open(&observation.inboxes, open_problems);
         if self.is_only_check || resumes_alarm {

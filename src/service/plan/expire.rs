@@ -63,7 +63,8 @@ fn removable(inbox: &Inbox, conditions: Conditions) -> impl Iterator<Item = &Par
 }
 
 /// Whether a foreign key references the partition. If the key references the whole inbox, a detach
-/// reads the key's table under a lock that blocks its writers. Otherwise the drop fails.
+/// reads the referencing table under a lock that blocks its writers. If it references only this
+/// partition, the drop fails.
 fn is_referenced(partition: &Partition, inbox: &Inbox) -> bool {
     let table = &inbox.parent;
     !table.incoming_foreign_keys.is_empty()

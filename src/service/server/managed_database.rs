@@ -122,7 +122,8 @@ impl ManagedDatabase {
     /// Returns the latest health check. Right after startup, it waits for the first one.
     ///
     /// The problems of this process are added here, and not by the observer, which may be stuck.
-    /// That keeps them out of the history that replicas share, and a failed post out of the posts.
+    /// They therefore never reach the history, which replicas share, and the warning about a failed
+    /// post cannot itself cause a post.
     pub(super) async fn snapshot(&self) -> Result<Arc<Snapshot>> {
         let stuck_task = self.watchdog.stuck_task_problem();
         let mut snapshot = if stuck_task.is_some() {

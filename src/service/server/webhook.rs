@@ -137,7 +137,8 @@ impl Webhook {
         self.lock.hand_over(old, new).await
     }
 
-    /// Returns once for each post that has ended, after which the next update saves it.
+    /// Waits until a post ends, or returns at once if one has ended since the last call. The next
+    /// update saves that post.
     pub(super) async fn wait_for_post(&self) {
         self.post_ended.notified().await;
     }

@@ -1,4 +1,4 @@
-//! Delivers a post to the receiver of the webhook, and says why that has failed.
+//! Delivers a post to the receiver of the webhook, and names the cause if that fails.
 //!
 //! Every part of the URL can be a secret, including the host. A [`Failure`] therefore never quotes
 //! the HTTP client's error or the receiver's answer.

@@ -1,5 +1,5 @@
-//! The consumers for real brokers. `conformance` and `storm` hold for all of them, and each broker's
-//! module has the cases of its own. It needs only the feature of that broker.
+//! The consumers for real brokers. `conformance` and `storm` hold for all of them, and each
+//! broker's module has the cases of its own. It needs only the feature of that broker.
 
 #[macro_use]
 mod conformance;

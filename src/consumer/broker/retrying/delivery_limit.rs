@@ -7,7 +7,8 @@ use futures_util::future::BoxFuture;
 
 use crate::consumer::BoxError;
 
-/// The default is that the queue has no limit, or that the message has not returned often.
+/// How close a message is to its queue's delivery limit. The default value means that the queue has
+/// no limit, or that the message is far from it.
 #[derive(Debug, Default)]
 pub(crate) struct DeliveryLimit {
     /// Set if the limit is near. If the message has to wait, it is then copied to the back of its

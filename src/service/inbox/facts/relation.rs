@@ -67,8 +67,9 @@ impl Relation {
         (self.range()?.to == Bound::At(instant)).then_some(to.parse().ok()?)
     }
 
-    /// Whether this is the user's original table, which `inboxd adopt` attached from `MINVALUE`.
-    /// Only an empty table in a UUIDv7 inbox gets a lower bound, and is recognised by its name.
+    /// Whether this is the user's original table. `inboxd adopt` attaches it from `MINVALUE`,
+    /// except that an empty table in a UUIDv7 inbox gets a lower bound. That one is recognised by
+    /// its name.
     pub(crate) fn is_adopted(&self) -> bool {
         self.range()
             .is_some_and(|range| range.from == Bound::Min || self.name.name.ends_with("_adopted"))
@@ -183,7 +184,8 @@ pub(crate) struct Attachment {
     /// The `xmin` of the table's guard trigger.
     pub(crate) guard_version: Option<String>,
     pub(crate) is_guard_disabled: bool,
-    /// Whether inboxd has looked into the table and found no row. It looks only into unchecked ones.
+    /// Whether inboxd has looked into the table and found no row. It looks only into unchecked
+    /// ones.
     #[serde(skip)]
     pub(crate) is_empty: bool,
 }
