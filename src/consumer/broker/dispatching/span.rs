@@ -11,8 +11,8 @@ use crate::consumer::{
     },
 };
 
-/// The spans of one attempt. They take a fifth of the consumer's CPU time, so the messages of a
-/// batch handler get their own only if a hook wants them, or if one is alone.
+/// The spans of one attempt. A span for each message costs a fifth of the consumer's CPU time. With
+/// a batch handler, a message therefore gets one only if there is a span hook, or if it is alone.
 pub(super) struct Spans {
     /// The name of the broker.
     system: &'static str,

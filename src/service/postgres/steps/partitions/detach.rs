@@ -63,7 +63,8 @@ pub(crate) async fn apply(session: &mut Session, inbox: &Inbox, target: &Target)
     lock_limits::execute(session, inbox, part).await
 }
 
-/// Returns a statement that fails if a foreign key to the partition came after the plan was made.
+/// Returns a statement that fails if a foreign key references the partition. Such a key can have
+/// been added since the plan was made.
 fn fail_if_referenced_sql(partition: &QualifiedName) -> Sql {
     sql!(
         "do $body$ begin
