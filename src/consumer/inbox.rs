@@ -520,6 +520,12 @@ impl Inbox {
         let found = lookup.find(&self.target, transaction, messages).await;
         let found = found.map_err(|error| spare_batch(error, messages))?;
 
+        if found.iter().all(Option::is_none) {
+            let claims = self.claim_batch(transaction, messages).await?;
+            lookup.record(messages, &found, &claims);
+            return Ok(claims);
+        }
+
         let (indexes, rest): (Vec<usize>, Vec<Message>) = (0..messages.len())
             .filter(|index| found[*index].is_none())
             .map(|index| (index, messages[index].clone()))

@@ -23,8 +23,6 @@ const MAX_IDLE_BATCHES: u32 = 50;
 #[derive(Debug, Default)]
 pub(super) struct ReplayLookup {
     replay: Mutex<Replay>,
-    /// The table, once it has been read for the current replay.
-    lookup: Mutex<Option<Arc<Lookup>>>,
     logged_reasons: Mutex<BTreeSet<&'static str>>,
 }
 
@@ -38,14 +36,13 @@ impl ReplayLookup {
         messages: &[Message],
     ) -> Result<Vec<Option<NaiveDate>>, Error> {
         let Some(days) = lock(&self.replay).days_to_search() else {
-            *lock(&self.lookup) = None;
             return Ok(vec![None; messages.len()]);
         };
 
         let inbox = &target.name;
         match self.search(target, connection, messages, &days).await {
             Ok(Search::Found(found)) => return Ok(found),
-            Ok(Search::Outdated) => *lock(&self.lookup) = None,
+            Ok(Search::Outdated) => lock(&self.replay).lookup = None,
             Ok(Search::Refused(reason)) => {
                 if lock(&self.logged_reasons).insert(reason) {
                     tracing::warn!(%inbox, "the replay lookup is not used, because {reason}");
@@ -53,7 +50,6 @@ impl ReplayLookup {
             }
             Err(error) => {
                 *lock(&self.replay) = Replay::default();
-                *lock(&self.lookup) = None;
                 if lock(&self.logged_reasons).insert(error.kind.label()) {
                     tracing::warn!(%inbox, %error, "the replay lookup failed");
                 }
@@ -90,12 +86,12 @@ impl ReplayLookup {
         messages: &[Message],
         days: &Days,
     ) -> Result<Search, Error> {
-        let cached = lock(&self.lookup).clone();
+        let cached = lock(&self.replay).lookup.clone();
         let lookup = match cached {
             Some(lookup) => lookup,
             None => {
                 let lookup = Arc::new(Lookup::read(target, connection).await?);
-                *lock(&self.lookup) = Some(Arc::clone(&lookup));
+                lock(&self.replay).lookup = Some(Arc::clone(&lookup));
                 lookup
             }
         };
@@ -106,6 +102,8 @@ impl ReplayLookup {
 /// What is known about the current replay. The default is that there is none.
 #[derive(Debug, Default)]
 struct Replay {
+    /// The table, once it has been read.
+    lookup: Option<Arc<Lookup>>,
     /// Whether the insert of the last batch has found a duplicate that the lookup had not.
     has_missed: bool,
     /// The days on which duplicates were found, each with the number of batches since then.

@@ -291,8 +291,9 @@ impl Source for RabbitSource {
 
             // Subscribing again returns this message, which one near the limit cannot afford.
             let limit = self.delivery_limit_status(&message, &link);
-            let is_far = limit.back_of_queue.is_none() && !limit.is_reached;
-            if is_far && let Some(window) = self.prefetch.better_window(&message) {
+            if limit.is_far()
+                && let Some(window) = self.prefetch.better_window(&message)
+            {
                 self.prefetch.set_window(window);
                 timeout(CONNECT_TIMEOUT, self.subscribe()).await??;
                 continue;
@@ -392,6 +393,12 @@ impl Receipt for RabbitReceipt {
 struct Requeue {
     link: Arc<Link>,
     properties: BasicProperties,
+}
+
+impl DeliveryLimit {
+    fn is_far(&self) -> bool {
+        self.back_of_queue.is_none() && !self.is_reached
+    }
 }
 
 impl BackOfQueue for Requeue {
