@@ -367,12 +367,16 @@ facts as (
       order by conname
     ) as foreign_keys,
     array(
+      with recursive tree (oid, depth) as (
+        select parent.oid, 0
+        union all
+        select link.inhrelid, tree.depth + 1
+        from tree join pg_inherits as link on link.inhparent = tree.oid
+      )
       select json_build_object('table', key.conrelid::regclass, 'name', key.conname)
-      from pg_depend as dependency
-      join pg_constraint as key on key.oid = dependency.objid
-      where dependency.refclassid = 'pg_class'::regclass and dependency.refobjid = parent.oid
-        and dependency.classid = 'pg_constraint'::regclass
-        and key.confrelid = parent.oid and key.conparentid = 0
+      from tree
+      join pg_constraint as key on key.confrelid = tree.oid and key.conparentid = 0
+      where tree.depth <> 1  -- `own_constraints` has the keys to the direct partitions
       group by key.conrelid, key.conname order by key.conname
     ) as incoming_foreign_keys,
     exists (

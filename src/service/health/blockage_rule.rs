@@ -38,7 +38,7 @@ const NOBODY_COMMITS: &str = "consumers are waiting, and none of them commits";
 /// The count ends when the blocking transaction has ended. It continues if another transaction
 /// takes its place before a consumer has got through.
 #[derive(Default)]
-pub(super) struct Blockages {
+pub(crate) struct Blockages {
     /// The inboxes with a running count, by their oid.
     watches: BTreeMap<u32, Watch>,
     /// The period since the first of an unbroken series of test commits that have hung.
@@ -61,8 +61,19 @@ pub(super) struct Look {
 #[derive(Clone, Copy, Default, PartialEq, Eq)]
 pub(super) struct Counters {
     pub(super) committed_rows: i64,
-    /// The rows that were found through an index. This is the only trace that a duplicate leaves.
-    pub(super) found_rows: i64,
+    /// The use of the inbox's indexes. This is the only trace that a duplicate leaves.
+    pub(super) index_reads: i64,
+    /// The inserted minus the deleted rows, including those that were rolled back.
+    pub(super) written_rows: i64,
+}
+
+impl Counters {
+    /// Whether a transaction has committed a message or a duplicate. If rows were written and none
+    /// was committed, the index reads may be those of a batch that has timed out.
+    fn show_progress_since(self, before: Self) -> bool {
+        self.committed_rows != before.committed_rows
+            || (self.index_reads != before.index_reads && self.written_rows == before.written_rows)
+    }
 }
 
 /// The running counts of one inbox.
@@ -125,12 +136,14 @@ impl Blockages {
         watch.is_some_and(|watch| watch.lock.is_some())
     }
 
-    /// Whether only a test commit can tell if a writer is slow or its commit hangs.
-    pub(super) fn has_doubt(&self) -> bool {
-        self.watches
-            .values()
-            .filter_map(|watch| watch.doubt.as_ref())
-            .any(|doubt| doubt.lasted() >= GLANCE)
+    /// Whether commits may be hanging. A writer in doubt may only be slow. One that waits for a
+    /// standby may cancel that wait, which then looks like an ordinary commit.
+    pub(super) fn needs_test_commit(&self) -> bool {
+        let is_suspect = |watch: &Watch| {
+            watch.doubt.as_ref().is_some_and(|it| it.lasted() >= GLANCE)
+                || watch.last_look.writers.iter().any(|it| it.is_committing)
+        };
+        self.hanging_commits.is_some() || self.watches.values().any(is_suspect)
     }
 
     /// Whether something that the look at `start` has found may yet last for a [`GLANCE`].
@@ -294,7 +307,7 @@ impl Look {
             return true;
         }
         match (last.counters, self.counters) {
-            (Some(before), Some(now)) => before != now,
+            (Some(before), Some(now)) => now.show_progress_since(before),
             (None, _) | (_, None) => former_waiters().next().is_none(),
         }
     }
@@ -392,10 +405,12 @@ mod tests {
         /// The first transaction is a consumer's, and waits for the second.
         Waits(i32, i32),
         Works(i32),
+        Commits(i32),
         CommitHangs,
-        /// These two have happened since the last look.
+        /// These three have happened since the last look.
         NewMessage,
         Duplicate,
+        Rollback,
         NoCounters,
     }
 
@@ -428,7 +443,12 @@ mod tests {
                 Works(pid) => look.writers.push(writer(pid, None)),
                 CommitHangs => hang = Some(now..now + GLANCE),
                 NewMessage => counters.committed_rows += 1,
-                Duplicate => counters.found_rows += 1,
+                Duplicate => counters.index_reads += 1,
+                Rollback => counters.written_rows += 1,
+                Commits(pid) => look.writers.push(Writer {
+                    is_committing: true,
+                    ..writer(pid, Some(0))
+                }),
                 NoCounters => has_counters = false,
             }
         }
@@ -495,6 +515,22 @@ mod tests {
     fn duplicates_in_a_batch_that_keeps_timing_out_do_not_hide_its_blocker() {
         let timeline = |second| vec![Waits(second, 999), Duplicate];
         assert_eq!(alarms(timeline), [(30, 120)]);
+        let changing = |second| vec![Waits(second, successor(second)), Duplicate, Rollback];
+        assert_eq!(alarms(changing), [(30, 120)]);
+    }
+
+    #[test]
+    fn commits_are_tested_from_a_wait_for_a_standby_until_one_succeeds() {
+        let (mut blockages, mut counters) = Default::default();
+        for (facts, needs_test) in [
+            (vec![Works(1)], false),
+            (vec![Commits(1), NewMessage], true),
+            (vec![CommitHangs, NewMessage], true),
+            (vec![NewMessage], false),
+        ] {
+            record(&mut blockages, &mut counters, &facts, Instant::now());
+            assert_eq!(blockages.needs_test_commit(), needs_test);
+        }
     }
 
     #[test]

@@ -117,7 +117,8 @@ async fn look(
     for table in statistics::counters(session, counted).await? {
         looks.entry(table.oid).or_default().counters = Some(Counters {
             committed_rows: table.live,
-            found_rows: table.fetched,
+            index_reads: table.scans + table.fetched,
+            written_rows: table.inserted - table.deleted,
         });
     }
     // There is a row for each lock, but a transaction should be named only once.
@@ -133,7 +134,7 @@ async fn test_commit(
     blockages: &mut Blockages,
 ) -> Result<()> {
     let mut hang = None;
-    if observation.server.lacks_standby || blockages.has_doubt() {
+    if observation.server.lacks_standby || blockages.needs_test_commit() {
         let start = Instant::now();
         if !Store::open(session).await?.can_commit(GLANCE).await? {
             hang = Some(start..Instant::now());

@@ -96,6 +96,16 @@ impl Checker {
         }
     }
 
+    /// Closes the connection, and returns the counts that the next checker can continue.
+    pub(crate) fn into_blockages(self) -> Blockages {
+        self.blockages
+    }
+
+    pub(crate) fn continue_blockages(&mut self, blockages: Blockages) {
+        self.blockages = blockages;
+        self.is_first_check = false;
+    }
+
     /// Runs one health check. A database error becomes a problem in the result.
     pub(crate) async fn snapshot(&mut self, context: &Context) -> Snapshot {
         match self.check(context).await {
@@ -230,7 +240,7 @@ impl Checker {
         last_run: Option<RunRecord>,
         open_problems: &[OpenProblem],
     ) -> Result<Evidence> {
-        // A restart or a new connection loses the durations of blockages. A glance then keeps an
+        // A restart or an outage loses the durations of blockages. A glance then keeps an
         // open alarm from ending and beginning again.
         let resumes_alarm = std::mem::take(&mut self.is_first_check)
             && blockages::is_any_open(&observation.inboxes, open_problems);

@@ -172,7 +172,9 @@ fn consequence(defect: &Defect) -> String {
         Defect::IncomingForeignKeys(_) => {
             "inboxd removes no partition that a foreign key references, so the inbox keeps \
              growing. A key to the inbox table references all of its partitions. For each removal, \
-             PostgreSQL would read the referencing table, and block that table's writers meanwhile."
+             PostgreSQL would read the referencing table, and block that table's writers meanwhile. \
+             Unless the inbox is partitioned by UUIDv7 ids, a duplicate also moves its stored row, \
+             which then fails or triggers the key's action, such as `on delete cascade`."
         }
         Defect::OtherOwner { .. } => "Inserts and maintenance runs can fail.",
         Defect::NoAccess(_) => {

@@ -352,14 +352,19 @@ async fn check_or_reconnect(
     last_checker: Option<Checker>,
     context: &Context,
 ) -> Result<(Checker, Checked)> {
-    if let Some(mut checker) = last_checker
-        && let Ok(checked) = checker.check(context).await
-    {
-        return Ok((checker, checked));
+    let mut blockages = None;
+    if let Some(mut checker) = last_checker {
+        match checker.check(context).await {
+            Ok(checked) => return Ok((checker, checked)),
+            Err(_) => blockages = Some(checker.into_blockages()),
+        }
     }
 
     let session = context.database.connect().await?;
     let mut checker = Checker::new(session, TIME_FOR_TESTS);
+    if let Some(blockages) = blockages {
+        checker.continue_blockages(blockages);
+    }
     let checked = checker.check(context).await?;
     Ok((checker, checked))
 }

@@ -147,8 +147,9 @@ async fn a_row_lock_is_reported_although_the_consumer_pauses(blocker: &str) {
 async fn blockers_that_replace_each_other_are_reported() {
     let site = Site::new(UUIDV7).await;
     let mut holder = site.scenario.open_transaction(UPDATE).await;
-    // The consumer has given up whenever the lock changes hands.
-    let message = format!("set lock_timeout = '8s'; {}; {UPDATE}", new_message(2));
+    // The consumer has given up whenever the lock changes hands. Its batch has a duplicate.
+    let batch = format!("{}; {}", insert(1), new_message(2));
+    let message = format!("set lock_timeout = '8s'; {batch}; {UPDATE}");
     let blockage = async {
         for _ in 0..15 {
             let result = attempt(&site.worker, &message).await;
@@ -179,6 +180,22 @@ async fn a_locked_inbox_is_reported_without_a_consumer_and_across_a_restart() {
 
     drop(lock);
     site.service.wait_for_status("healthy").await;
+}
+
+async fn a_lock_is_reported_although_the_service_keeps_losing_its_connection() {
+    let site = Site::new(GUARDED).await;
+    let blockage = async {
+        let _lock = site.scenario.open_transaction("lock inbox").await;
+        // A session that is ended during a check could make the database look unavailable.
+        let terminate = "select pg_terminate_backend(pid) from pg_stat_activity
+            where application_name = 'inboxd' and state = 'idle'
+              and clock_timestamp() - state_change between interval '1s' and interval '3s'";
+        for _ in 0..100 {
+            site.scenario.admin.execute(terminate).await;
+            sleep(Duration::from_secs(1)).await;
+        }
+    };
+    site.expect_alarm(LOCKED, blockage).await;
 }
 
 async fn a_locked_old_partition_is_reported_while_new_messages_commit() {
@@ -234,6 +251,10 @@ fn a_blockage_that_stays_is_reported_within_90_seconds_and_short_ones_never() {
             });
         }
         start(scope, blockers_that_replace_each_other_are_reported);
+        start(
+            scope,
+            a_lock_is_reported_although_the_service_keeps_losing_its_connection,
+        );
         start(
             scope,
             a_locked_inbox_is_reported_without_a_consumer_and_across_a_restart,

@@ -122,6 +122,24 @@ async fn a_foreign_key_to_one_partition_is_reported_and_keeps_only_that_one() {
 
 #[tokio::test]
 #[ignore = "slow"]
+async fn a_foreign_key_to_a_partition_of_the_adopted_table_is_reported() {
+    let scenario = Scenario::empty().await;
+    let table = "create table inbox (message_id uuid primary key) partition by hash (message_id);
+        create table part partition of inbox for values with (modulus 1, remainder 0);
+        insert into inbox values (gen_random_uuid())";
+    scenario.app.execute(table).await;
+    scenario
+        .ok(&["adopt", "--yes", "--watch=0s", "--retention=2d"])
+        .await;
+    assert_eq!(scenario.problems().await, [""; 0]);
+
+    let orders = "create table orders (id uuid references part (message_id) on delete cascade)";
+    scenario.app.execute(orders).await;
+    assert_eq!(scenario.problems().await, [REFERENCED]);
+}
+
+#[tokio::test]
+#[ignore = "slow"]
 async fn a_detach_that_was_pending_before_the_foreign_key_is_finished() {
     for (mode, orders) in ORDERS {
         let scenario = with_expired_partition(mode).await;

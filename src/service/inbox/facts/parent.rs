@@ -63,7 +63,7 @@ pub(crate) struct Parent {
     pub(crate) related_tables: Vec<QualifiedName>,
     /// The foreign keys by which this table references others.
     pub(crate) foreign_keys: Vec<TableObject>,
-    /// The foreign keys that reference this table itself, and so all of its partitions.
+    /// The foreign keys that reference this table itself, or a partition of one of its partitions.
     pub(crate) incoming_foreign_keys: Vec<TableObject>,
     /// Whether a check constraint was added as `not valid`.
     pub(crate) has_unvalidated_check: bool,
