@@ -270,7 +270,9 @@ async fn the_check_of_keep_while_has_a_time_limit_for_scans_and_cancels_itself_f
     scenario.skip_days(2);
 
     let migration = async {
-        let check = "select from pg_stat_activity where wait_event = 'PgSleep' and query ~ 'keep_'";
+        // The server shows only the first kilobyte of the checks before a detach.
+        let check = "select from pg_stat_activity
+            where wait_event = 'PgSleep' and query ~ 'yield_to_dump'";
         scenario.wait_for(check).await;
         let alter = "alter table inbox add note text";
         scenario.app.execute(alter).await;
