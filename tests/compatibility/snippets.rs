@@ -22,7 +22,12 @@ const VALUES: [(&str, &str); 3] = [
 ];
 
 /// What is not run here, and why. Each must occur.
-const NOT_RUN: [(&str, &str); 5] = [
+const NOT_RUN: [(&str, &str); 6] = [
+    (
+        "kafka-consumer-groups.sh --bootstrap-server localhost:9092 --group billing --topic orders \
+         \\\n    --reset-offsets --to-datetime 2027-03-01T06:00:00.000Z --execute",
+        "needs Kafka and a consumer group that has records from that time",
+    ),
     (
         r#"psql --set ON_ERROR_STOP=1 --file schema.sql "$TEST_DATABASE_URL""#,
         "needs a second database, and is run by adopt/empty_table.rs",
@@ -205,8 +210,9 @@ async fn database_for(server: &Server, language: &str, snippet: &str) -> Databas
 fn runner(language: &str, snippet: String) -> (&'static str, String) {
     match language {
         "sh" => ("bash -euo pipefail", format!("{SERVE}{snippet}")),
-        "rust" => ("cat", snippet), // a documentation test compiles it
-        "text" => ("cat", snippet), // it is output, and not a command
+        "rust" => ("cat", snippet),    // a documentation test compiles it
+        "crontab" => ("cat", snippet), // `tests/deployments/test_systemd.py` runs it
+        "text" => ("cat", snippet),    // it is output, and not a command
         // The bare name of a command stands for any use of it.
         "arguments" if snippet.split(' ').count() == 2 => ("bash -e", format!("{snippet} --help")),
         "arguments" => ("bash -e", format!("{ARE_ARGUMENTS_VALID}{snippet}")),
