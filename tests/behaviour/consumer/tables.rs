@@ -176,6 +176,23 @@ async fn a_clash_with_another_unique_key_is_no_duplicate() {
 }
 
 #[tokio::test]
+async fn a_key_that_is_widened_under_a_running_consumer_loses_no_message_of_a_batch() {
+    let database = database().await;
+    database
+        .execute("create table inbox (message_id text primary key, topic text not null)")
+        .await;
+    let inbox = Inbox::new("inbox").unwrap();
+    let batch = |id| ["a", "a", "b", "b"].map(|topic| Message::new(message(id).id, topic));
+    let new = claim(&inbox, &database, &batch("before")).await.unwrap();
+    assert_eq!(new, [true, false, false, false]);
+
+    let widen = "alter table inbox drop constraint inbox_pkey, add primary key (message_id, topic)";
+    database.execute(widen).await;
+    let new = claim(&inbox, &database, &batch("after")).await.unwrap();
+    assert_eq!(new, [true, false, true, false]);
+}
+
+#[tokio::test]
 async fn a_long_topic_is_cut_unless_it_is_part_of_the_key() {
     let database = database().await;
     let inbox = create_tables(&database).await;

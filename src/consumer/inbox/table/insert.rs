@@ -46,7 +46,11 @@ impl Insert<'_> {
         let claims = if can_batch && messages.len() > 1 {
             self.insert_together(connection, messages).await?
         } else {
-            self.insert_each(connection, messages).await?
+            let mut claims = Vec::with_capacity(messages.len());
+            for message in messages {
+                claims.push(self.insert_one(connection, message).await?);
+            }
+            claims
         };
 
         // Confirming reads the key, so a role without `select` has to trust the insert.
@@ -61,29 +65,21 @@ impl Insert<'_> {
         Ok(claims)
     }
 
-    /// Inserts with one statement per message. A statement that inserts no row means a duplicate.
-    async fn insert_each(
+    /// Inserts one message. A statement that inserts no row means a duplicate.
+    async fn insert_one(
         &self,
         connection: &mut PgConnection,
-        messages: &[Message],
-    ) -> Result<Vec<Claim>, Error> {
-        let mut claims = Vec::with_capacity(messages.len());
-        for message in messages {
-            let mut query = self.build_query(self.single_insert_sql());
-            for value in self.encode_row(message)? {
-                query = query.bind(value);
-            }
-            let result = query
-                .execute(&mut *connection)
-                .await
-                .map_err(Error::from_own_statement)?;
-            if result.rows_affected() == 0 {
-                claims.push(Claim::Duplicate);
-            } else {
-                claims.push(Claim::New);
-            }
+        message: &Message,
+    ) -> Result<Claim, Error> {
+        let mut query = self.build_query(self.single_insert_sql());
+        for value in self.encode_row(message)? {
+            query = query.bind(value);
         }
-        Ok(claims)
+        let result = query.execute(connection).await;
+        match result.map_err(Error::from_own_statement)?.rows_affected() {
+            0 => Ok(Claim::Duplicate),
+            _ => Ok(Claim::New),
+        }
     }
 
     /// Inserts with one statement, which takes an array per column and returns the new rows' keys.
@@ -92,17 +88,22 @@ impl Insert<'_> {
         connection: &mut PgConnection,
         messages: &[Message],
     ) -> Result<Vec<Claim>, Error> {
-        // If several messages of the batch have the same key, only the first one can be new.
+        // The statement takes only the first message with each key. A later one that differs from
+        // it is inserted on its own, because a migration may have added a column to the key.
         let mut first_with_key = HashMap::new();
+        let mut variants = Vec::new();
         let mut arrays = vec![Vec::new(); self.columns.len()];
         for (index, message) in messages.iter().enumerate() {
             let values = self.encode_row(message)?;
-            let key = values[..self.key_length].to_vec();
-            if let Entry::Vacant(entry) = first_with_key.entry(key) {
-                entry.insert(index);
-                for (array, value) in arrays.iter_mut().zip(values) {
-                    array.push(value);
+            match first_with_key.entry(values[..self.key_length].to_vec()) {
+                Entry::Vacant(entry) => {
+                    entry.insert(index);
+                    for (array, value) in arrays.iter_mut().zip(values) {
+                        array.push(value);
+                    }
                 }
+                Entry::Occupied(first) if messages[*first.get()] == *message => {}
+                Entry::Occupied(_) => variants.push(index),
             }
         }
 
@@ -111,7 +112,7 @@ impl Insert<'_> {
             query = query.bind(array);
         }
         let inserted = query
-            .fetch_all(connection)
+            .fetch_all(&mut *connection)
             .await
             .map_err(Error::from_own_statement)?;
 
@@ -126,6 +127,9 @@ impl Insert<'_> {
                 ));
             };
             claims[index] = Claim::New;
+        }
+        for index in variants {
+            claims[index] = self.insert_one(connection, &messages[index]).await?;
         }
         Ok(claims)
     }
