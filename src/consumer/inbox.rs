@@ -71,7 +71,8 @@ pub enum Isolation {
 /// is cheap to clone.
 ///
 /// Any table with a unique key can be an inbox. The library reads the table's keys and column types
-/// from the database when the inbox is first used.
+/// from the database when the inbox is first used. **Restart the application after a migration that
+/// changes a unique key,** or it can mistake a new message for a duplicate.
 ///
 /// # Examples
 /// For a table that was created by `inboxd init`, you need only the table's name. For any other
@@ -418,6 +419,7 @@ impl Inbox {
     /// - The role lacks the `select` privilege on a column of the message key.
     /// - Row-level security applies to the inbox.
     /// - A column of the message key has a type other than a UUID, text, an integer or an enum.
+    /// - The message has the key of an earlier one in the batch, but differs from it.
     ///
     /// # Errors
     /// Returns an error if the batch could not be recorded. You must then roll back the
