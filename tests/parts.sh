@@ -96,5 +96,5 @@ on_postgresql() {
 without_mount=()
 if ! unshare --mount mount -t tmpfs tmpfs "$work" 2>/dev/null; then
     without_mount=(--skip a_full_disk_for_temporary_files)
-    not_run "a full disk for temporary files: it needs the privilege to mount a file system"
+    not_run "the cases with a real full disk: they need the privilege to mount a file system"
 fi
