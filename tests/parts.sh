@@ -8,17 +8,21 @@ weekly_compatibility_tests=(
     http_checkers::no_request_causes_a_fault http_checkers::the_api_for_many_databases
 )
 
-# The slow tests that CI leaves out.
+# The slow tests that CI leaves out. These names do not affect the quick tests.
 weekly_slow_tests=(
-    # They measure disk space, and need many rows.
+    # They measure sizes and costs, and most need many rows.
     adopt::forecast
-    guard::filter::the_filter_stays_small_for_a_month
-    guard::filter::with_a_long_retention
+    guard::filter::{a_held_partition,a_tenfold_backfill,the_filter_,with_}
     no_bucket_overflows_after_the_retention_goes_from_a_week_to_ten_years
-    # They try further kinds of tables with a rule that CI checks on others.
+    operations::{connection_slots,costs,wraparound}::
+    # They try further cases of a rule that CI checks with others.
+    adopt::{undo,undo_compares,undo_twin,watch}::
     adopt::under_load::partitions_
-    adopt::undo_twin::
+    health::sabotage::harm_to_{a_uuidv7_inbox,roles,the_parent}
+    operations::{renames,secrets,upgrades}::
     uniqueness::differential::generated_tables
+    # They check how migrations, maintenance tools and logical replication treat an inbox.
+    neighbours::{maintenance_tools,migrations_,partition_properties::,replication::}
 )
 
 everything=(--locked --all-features)
