@@ -6,19 +6,20 @@ use serde_json::Value;
 use tokio::{process::Command, time::timeout};
 
 use crate::support::{
-    Database, PATIENCE, eventually,
+    ADMIN_TOKEN, Database, PATIENCE, eventually,
     scenario::{Scenario, attempt, insert, message_id},
     shards::{Shards, name},
     succeeded,
 };
 
 /// Runs a script of the folder `browser`.
-async fn run_browser(script: &str, arguments: &[&str]) {
+pub(crate) async fn run_browser(script: &str, arguments: &[&str]) {
     let mut node = Command::new("node");
     node.current_dir(concat!(
         env!("CARGO_MANIFEST_DIR"),
         "/tests/compatibility/browser"
     ));
+    node.env("TOKEN", ADMIN_TOKEN);
     let output = node.arg(script).args(arguments).kill_on_drop(true).output();
     succeeded(
         timeout(PATIENCE * 3, output)

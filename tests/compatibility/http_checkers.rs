@@ -4,7 +4,9 @@ use std::{collections::BTreeSet, process::Stdio};
 
 use tokio::{io::AsyncWriteExt, process::Command, time::timeout};
 
-use crate::support::{PATIENCE, Service, eventually, serve_new_inbox, shards::Shards, succeeded};
+use crate::support::{
+    ADMIN_TOKEN, PATIENCE, Service, eventually, serve_new_inbox, shards::Shards, succeeded,
+};
 
 #[tokio::test]
 async fn the_metrics_are_well_formed_and_include_those_of_the_alerts_and_the_dashboard() {
@@ -62,7 +64,7 @@ async fn no_request_causes_a_fault_or_an_answer_that_is_not_described() {
         .await;
     run_schemathesis(&service, &day).await;
     let commands: i64 = database
-        .value("select count(distinct description) from inboxd.events where actor = 'local'")
+        .value("select count(distinct description) from inboxd.events where actor = 'admin'")
         .await;
     assert!(commands >= 3, "only {commands} commands were accepted");
 }
@@ -110,6 +112,7 @@ async fn run_schemathesis(service: &Service, day: &str) {
             "--generation-deterministic",
             "--no-color",
         ])
+        .args(["--header", &format!("Authorization: Bearer {ADMIN_TOKEN}")])
         .env("PYTHONPATH", "/var/tmp/inboxd-schemathesis")
         .current_dir(service.folder())
         .kill_on_drop(true);

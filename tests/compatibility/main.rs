@@ -16,6 +16,7 @@ mod extensions;
 mod guides;
 mod http_checkers;
 mod languages;
+mod nginx;
 mod orms;
 mod packages;
 mod pgbouncer;

@@ -212,6 +212,7 @@ fn runner(language: &str, snippet: String) -> (&'static str, String) {
         "sh" => ("bash -euo pipefail", format!("{SERVE}{snippet}")),
         "rust" => ("cat", snippet),    // a documentation test compiles it
         "crontab" => ("cat", snippet), // `tests/deployments/test_systemd.py` runs it
+        "nginx" => ("cat", snippet),   // `nginx.rs` runs it
         "text" => ("cat", snippet),    // it is output, and not a command
         // The bare name of a command stands for any use of it.
         "arguments" if snippet.split(' ').count() == 2 => ("bash -e", format!("{snippet} --help")),

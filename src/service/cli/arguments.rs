@@ -76,7 +76,7 @@ pub(super) enum Command {
     /// Run the inboxd service.
     ///
     /// The service maintains the partitions on a schedule, and serves the web UI, the HTTP API and
-    /// the metrics.
+    /// the metrics. Changes over HTTP need an admin token, which you set in INBOXD_ADMIN_TOKEN.
     ///
     /// If the configuration file or the environment variables have settings for an inbox, the
     /// service stores them in the policy of that inbox once after it starts.
@@ -343,6 +343,7 @@ pub(super) struct Adopt {
 #[derive(Args)]
 pub(super) struct Serve {
     /// Start a private PostgreSQL server to try inboxd, instead of using a configured database.
+    /// Local clients can then make changes over HTTP without a token.
     #[arg(long)]
     pub(super) embedded: bool,
 

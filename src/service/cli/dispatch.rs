@@ -17,7 +17,7 @@ use crate::service::{
     format,
     postgres::Audit,
     run::Context,
-    server::{self, InitMode},
+    server::{self, InitMode, LocalAccess},
 };
 
 /// Executes the command and returns its exit code. Once `stop` is cancelled, no new step begins.
@@ -43,7 +43,8 @@ async fn serve(arguments: &Arguments, options: &Serve, stop: &CancellationToken)
     } else {
         InitMode::Never
     };
-    server::serve(&config, database_contexts(&config, stop)?, init_mode, stop).await
+    let contexts = database_contexts(&config, stop)?;
+    server::serve(&config, contexts, init_mode, LocalAccess::Read, stop).await
 }
 
 /// Executes a command that ends by itself, prints its result, and returns its exit code.

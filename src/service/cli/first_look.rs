@@ -10,7 +10,7 @@ use crate::service::{
     inbox::QualifiedName,
     postgres::Database,
     run::{self, Context},
-    server::{self, InitMode},
+    server::{self, InitMode, LocalAccess},
 };
 
 /// Starts PostgreSQL, runs the service on it until `stop` is cancelled, and stops PostgreSQL.
@@ -44,8 +44,15 @@ async fn serve_on(
     let inbox = named.unwrap_or_else(QualifiedName::default_inbox);
     print_note(texts::first_look(postgres, &inbox, config.http.listen));
     let samples = sample_messages::send(&database, &inbox);
+    let service = server::serve(
+        config,
+        vec![context],
+        InitMode::Never,
+        LocalAccess::Admin,
+        stop,
+    );
     tokio::select! {
-        result = server::serve(config, vec![context], InitMode::Never, stop) => result,
+        result = service => result,
         never = samples, if options.sample_messages => match never {},
     }
 }

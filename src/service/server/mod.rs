@@ -15,4 +15,4 @@ mod web_ui;
 mod webhook;
 mod webhook_receiver;
 
-pub(crate) use self::{serve::serve, set_up::InitMode};
+pub(crate) use self::{http::LocalAccess, serve::serve, set_up::InitMode};

@@ -7,7 +7,11 @@ use tokio::{net::TcpListener, task::JoinSet, time::timeout};
 use tokio_util::sync::CancellationToken;
 
 use super::{
-    InitMode, http, managed_database::ManagedDatabase, scheduler, webhook::Webhook,
+    InitMode,
+    http::{self, Access, LocalAccess},
+    managed_database::ManagedDatabase,
+    scheduler,
+    webhook::Webhook,
     webhook_receiver::Receiver,
 };
 use crate::service::{config::Config, run::Context};
@@ -24,9 +28,13 @@ pub(crate) async fn serve(
     config: &Config,
     contexts: Vec<Context>,
     init_mode: InitMode,
+    local_access: LocalAccess,
     stop: &CancellationToken,
 ) -> anyhow::Result<()> {
-    let tokens = config.http.load_tokens(&config.variables)?;
+    let access = Access {
+        tokens: config.http.load_tokens(&config.variables)?,
+        local: local_access,
+    };
     let receiver = config.webhook.url.clone().map(Receiver::new).transpose()?;
     let listener = bind(config.http.listen).await?;
     tracing::info!(
@@ -56,7 +64,7 @@ pub(crate) async fn serve(
     let runs = databases.iter().map(|database| database.runs.clone());
     let _jobs = scheduler::start_cron(&config.schedule.cron, runs.collect()).await?;
 
-    let router = http::router(databases.into(), tokens, stop.clone());
+    let router = http::router(databases.into(), access, stop.clone());
     tasks.spawn(http::listen(listener, router, stop.clone()));
 
     supervise(tasks, &stop).await

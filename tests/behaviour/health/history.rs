@@ -181,7 +181,7 @@ async fn the_api_changes_a_policy_and_unmanages_and_shows_who_did() {
     let event = &events.unwrap().json::<Value>().await.unwrap()["items"][1];
     assert_eq!(
         [&event["kind"], &event["actor"], &event["reason"]],
-        ["policy", "local", "audit"]
+        ["policy", "admin", "audit"]
     );
     let table = scenario.ok(&["status"]).await.stdout;
     let [_, row] = Vec::from_iter(table.lines()).try_into().unwrap();

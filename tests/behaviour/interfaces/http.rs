@@ -14,7 +14,9 @@ use tokio::{
 };
 use uuid::Uuid;
 
-use crate::support::{PATIENCE, Proxy, Service, database, eventually, inboxd, serve_new_inbox};
+use crate::support::{
+    ADMIN_TOKEN, PATIENCE, Proxy, Service, database, eventually, inboxd, serve_new_inbox,
+};
 
 async fn json(response: Response) -> Value {
     response.json().await.unwrap()
@@ -76,7 +78,7 @@ async fn a_partition_on_hold_is_shown_at_once_and_until_its_release() {
     assert_eq!(today().await["hold"], Value::Null);
     assert_eq!(
         database
-            .value::<i64>("select count(*) from inboxd.events where actor = 'local'")
+            .value::<i64>("select count(*) from inboxd.events where actor = 'admin'")
             .await,
         2
     );
@@ -288,7 +290,8 @@ async fn a_request_that_a_shutdown_interrupts_gets_503() {
     for request in ["POST /v1/runs", "GET /v1/plan"] {
         let address = service.url.trim_start_matches("http://");
         let mut client = TcpStream::connect(address).await.unwrap();
-        let rest = "HTTP/1.1\r\nhost: localhost\r\n\r\n";
+        let rest =
+            format!("HTTP/1.1\r\nhost: localhost\r\nauthorization: Bearer {ADMIN_TOKEN}\r\n\r\n");
         let both = format!("GET /livez {rest}{request} {rest}");
         client.write_all(both.as_bytes()).await.unwrap();
         client.read_u8().await.unwrap();

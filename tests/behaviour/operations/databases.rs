@@ -95,7 +95,10 @@ async fn each_database_needs_a_token() {
     let shards = Shards::new(2).await;
     let token = "0123456789abcdef";
     let program = shards.inboxd(&["serve", "--init"], "");
-    let service = program.env("INBOXD_READ_TOKEN", token).start();
+    let service = program
+        .without_token()
+        .env("INBOXD_READ_TOKEN", token)
+        .start();
     let is_up = async || service.request("GET", "/livez").send().await.ok();
     crate::support::eventually("the service answers", is_up).await;
     for path in [

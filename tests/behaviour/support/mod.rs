@@ -35,7 +35,7 @@ pub(crate) use database::Database;
 pub(crate) use pgbouncer::Pgbouncer;
 pub(crate) use postgres::{Server, database, programs};
 pub(crate) use process::{Process, signal};
-pub(crate) use program::{Output, Program, Service, inboxd, serve_new_inbox};
+pub(crate) use program::{ADMIN_TOKEN, Output, Program, Service, inboxd, serve_new_inbox};
 pub(crate) use proxy::{Loss, Proxy, ServerSide};
 
 /// How long a test waits for something that should take a moment, on a busy machine.

@@ -12,6 +12,10 @@ use tokio::process::{Child, Command};
 
 use super::{Clock, Database, PATIENCE, database, eventually, free_port};
 
+/// Each service gets this token, and [`Service::request`] sends it, unless the test removes or
+/// replaces it.
+pub(crate) const ADMIN_TOKEN: &str = "the-admin-token-of-the-tests";
+
 /// A command line of `inboxd`, with nothing from the test's own environment that would configure
 /// it.
 pub(crate) struct Program {
@@ -48,6 +52,9 @@ pub(crate) fn inboxd(database: &Database, arguments: &[&str]) -> Program {
         // A table with rows needs a retention. A flag overrides this one.
         command.env("INBOXD_RETENTION", "7d");
     }
+    if arguments.contains(&"serve") {
+        command.env("INBOXD_ADMIN_TOKEN", ADMIN_TOKEN);
+    }
     command.envs(database.clock.iter().flat_map(|clock| clock.environment()));
     let folder = tempfile::tempdir().unwrap();
     command.current_dir(&folder);
@@ -76,6 +83,12 @@ impl Program {
     pub(crate) fn without_test_defaults(mut self) -> Self {
         self.command.env_remove("INBOXD_WATCH");
         self.command.env_remove("INBOXD_RETENTION");
+        self
+    }
+
+    /// Leaves a service without [`ADMIN_TOKEN`].
+    pub(crate) fn without_token(mut self) -> Self {
+        self.command.env_remove("INBOXD_ADMIN_TOKEN");
         self
     }
 
@@ -139,8 +152,10 @@ impl Program {
         let mut program = self.env("INBOXD_HTTP__LISTEN", format!("127.0.0.1:{port}"));
         program.command.stdout(log.try_clone().unwrap()).stderr(log);
         let process = program.command.spawn().unwrap();
+        let mut variables = program.command.as_std().get_envs();
         Service {
             process,
+            has_admin_token: variables.any(|(_, value)| value == Some(ADMIN_TOKEN.as_ref())),
             url: format!("http://127.0.0.1:{port}"),
             folder: program.folder,
         }
@@ -218,6 +233,7 @@ pub(crate) struct Service {
     pub(crate) process: Child,
     /// Without a slash at its end.
     pub(crate) url: String,
+    has_admin_token: bool,
     folder: TempDir,
 }
 
@@ -236,7 +252,12 @@ impl Service {
             .tls_certs_only([])
             .build()
             .unwrap();
-        client.request(method.parse().unwrap(), format!("{}{path}", self.url))
+        let request = client.request(method.parse().unwrap(), format!("{}{path}", self.url));
+        if self.has_admin_token {
+            request.bearer_auth(ADMIN_TOKEN)
+        } else {
+            request
+        }
     }
 
     /// Sends a request without a body. The service must answer.

@@ -1,5 +1,5 @@
 // A real browser for the page whose address is the first argument. SCREENSHOTS names a folder for
-// pictures of each view.
+// pictures of each view, and TOKEN is the default password.
 import assert from 'node:assert/strict';
 import { readFileSync } from 'node:fs';
 import { createRequire } from 'node:module';
@@ -8,6 +8,7 @@ const require = createRequire('/var/tmp/inboxd-browser/');
 const { chromium } = require('playwright-core');
 const axe = require.resolve('axe-core');
 const address = process.argv[2];
+const token = process.env.TOKEN;
 
 const quiet = [
   '--disable-background-networking',
@@ -15,14 +16,19 @@ const quiet = [
   '--disable-sync',
   '--no-first-run',
 ];
+// A browser sends fewer headers to a site that is neither localhost nor served over TLS.
+const remoteName = ['--host-resolver-rules=MAP inboxd.test 127.0.0.1', '--no-proxy-server'];
 export const browser = await chromium.launch({
   executablePath: '/usr/bin/chromium',
-  args: ['--no-sandbox', '--disable-gpu', '--disable-quic', ...quiet],
+  args: ['--no-sandbox', '--disable-gpu', '--disable-quic', ...quiet, ...remoteName],
 });
 
 // Opens the page. With a `login` such as `user:password@`, that is a part of the address.
 export async function open(options, login = '') {
-  const context = await browser.newContext(options);
+  const context = await browser.newContext({
+    httpCredentials: token && { username: 'anyone', password: token },
+    ...options,
+  });
   const page = await context.newPage();
   page.on('request', (request) => {
     assert.match(request.url().replace(login, ''), new RegExp(`^(${address}|data:)`));

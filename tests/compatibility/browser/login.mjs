@@ -19,7 +19,7 @@ try {
   assert.equal(await reader.title(), 'inboxd: healthy');
   assert.equal(await reader.locator('button:visible').count(), 0);
 
-  const bookmark = await open({}, `anyone:${adminToken}@`);
+  const bookmark = await open({ httpCredentials: undefined }, `anyone:${adminToken}@`);
   await press(bookmark, '#run', 'had nothing to do');
 } finally {
   await browser.close();

@@ -50,7 +50,7 @@ try {
     'processed twice',
     'Tue 2 Mar are gone',
     'Problem ended after',
-    'local: “replay”',
+    'admin: “replay”',
   ];
   for (const text of events) {
     await page.waitForSelector(`li:has-text("${text}")`);

@@ -1,4 +1,4 @@
-//! Authenticates HTTP requests. If no tokens are configured, only localhost has access.
+//! Authenticates HTTP requests. [`authorize`] has the rules.
 
 use std::{
     net::{IpAddr, SocketAddr},
@@ -35,8 +35,32 @@ const CHALLENGES: [(HeaderName, &str); 2] = [
     (header::WWW_AUTHENTICATE, "Bearer realm=\"inboxd\""),
 ];
 
+const CHANGES_NEED_TOKEN: &str = "Changes over HTTP need an admin token, and none is configured. \
+    Set INBOXD_ADMIN_TOKEN to a secret of at least 16 characters, restart inboxd, and send the \
+    secret as `Authorization: Bearer …`. Readers will then need a token too, such as \
+    INBOXD_READ_TOKEN. The command line needs no token";
+
+const REMOTE_CLIENTS_NEED_TOKEN: &str = "No access token is configured, so inboxd accepts only \
+    direct requests from localhost. To allow remote access, set INBOXD_READ_TOKEN or \
+    INBOXD_ADMIN_TOKEN";
+
 /// The database handle of an authorised request. The history records the token's name as author.
 pub(super) type Authorized = Extension<ManagedDatabase>;
+
+/// Who may use the API and the web UI.
+pub(crate) struct Access {
+    pub(crate) tokens: Vec<Token>,
+    pub(crate) local: LocalAccess,
+}
+
+/// What clients on this host may do if no token is configured.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum LocalAccess {
+    /// inboxd cannot tell a local client from a proxy on this host, or from another user here.
+    Read,
+    /// Only for trying inboxd on a private PostgreSQL server.
+    Admin,
+}
 
 /// The sender of an authorised request.
 struct Client {
@@ -47,13 +71,13 @@ struct Client {
 /// Middleware that refuses unauthorised requests. A request to one database gets its
 /// [`Authorized`] handle.
 pub(super) async fn require_authorization(
-    State(tokens): State<Arc<Vec<Token>>>,
+    State(access): State<Arc<Access>>,
     ConnectInfo(peer): ConnectInfo<SocketAddr>,
     Extension(databases): Extension<Databases>,
     mut request: Request,
     next: Next,
 ) -> Response {
-    let client = match authorize(&tokens, peer.ip(), request.method(), request.headers()) {
+    let client = match authorize(&access, peer.ip(), request.method(), request.headers()) {
         Ok(client) => client,
         Err(error) => return refusal_response(error),
     };
@@ -72,10 +96,11 @@ pub(super) async fn require_authorization(
 /// Authorises a request by these rules:
 ///
 /// 1. A request from another web site may not change anything (CSRF protection).
-/// 2. If no tokens are configured, only requests from localhost without a proxy are allowed.
+/// 2. If no tokens are configured, only requests from localhost without a proxy are allowed, as
+///    far as [`LocalAccess`] permits.
 /// 3. Otherwise every request needs a token, and a change needs an admin token.
 fn authorize(
-    tokens: &[Token],
+    access: &Access,
     peer: IpAddr,
     method: &Method,
     headers: &HeaderMap,
@@ -84,25 +109,26 @@ fn authorize(
     if is_change && !is_same_origin(headers) {
         return Err(ApiError::forbidden(
             "other-origin",
-            "This request came from another website, so it is not allowed to make changes",
+            "This request came from another website, so it is not allowed to make changes. If it \
+             came from inboxd's web UI, configure your proxy to pass the Host header on unchanged",
         ));
     }
 
-    if tokens.is_empty() {
-        if is_local(peer, headers) {
-            return Ok(Client {
-                name: "local".into(),
-                may_change: true,
-            });
+    if access.tokens.is_empty() {
+        let may_change = access.local == LocalAccess::Admin;
+        if is_change && !may_change {
+            return Err(ApiError::forbidden("no-tokens", CHANGES_NEED_TOKEN));
         }
-        return Err(ApiError::forbidden(
-            "no-tokens",
-            "No access token is configured, so inboxd accepts only direct requests from localhost. \
-             To allow remote access, set INBOXD_READ_TOKEN or INBOXD_ADMIN_TOKEN",
-        ));
+        if !is_local(peer, headers) {
+            return Err(ApiError::forbidden("no-tokens", REMOTE_CLIENTS_NEED_TOKEN));
+        }
+        return Ok(Client {
+            name: "local".into(),
+            may_change,
+        });
     }
 
-    let token = given_secret(headers).and_then(|secret| find_token(tokens, &secret));
+    let token = given_secret(headers).and_then(|secret| find_token(&access.tokens, &secret));
     let Some(token) = token else {
         return Err(ApiError::new(
             StatusCode::UNAUTHORIZED,

@@ -13,4 +13,5 @@ mod runs;
 mod shutdown;
 mod views;
 
-pub(super) use self::{listener::listen, routes::router};
+pub(crate) use self::access::LocalAccess;
+pub(super) use self::{access::Access, listener::listen, routes::router};

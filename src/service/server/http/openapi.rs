@@ -38,7 +38,8 @@ pub(super) fn complete(mut document: OpenApi, without_token: OpenApi) -> OpenApi
     document
 }
 
-/// Lets each operation take a bearer token. It is optional, because none may be configured.
+/// Requires a bearer token for each operation. For reading it is optional, because none may be
+/// configured.
 fn declare_token(document: &mut OpenApi) {
     let bearer = SecurityScheme::Http(Http::new(HttpAuthScheme::Bearer));
     let components = document.components.get_or_insert_default();
@@ -46,7 +47,11 @@ fn declare_token(document: &mut OpenApi) {
 
     let token = SecurityRequirement::new(TOKEN_SCHEME, Vec::<String>::new());
     for operation in operations_mut(document) {
-        operation.security = Some(vec![token.clone(), SecurityRequirement::default()]);
+        operation.security = Some(vec![token.clone()]);
+    }
+    let paths = document.paths.paths.values_mut();
+    for read in paths.filter_map(|path| path.get.as_mut()) {
+        read.security = Some(vec![token.clone(), SecurityRequirement::default()]);
     }
 }
 

@@ -17,28 +17,32 @@ use tower_http::{
 use utoipa::openapi::OpenApi;
 use utoipa_axum::{router::OpenApiRouter, routes};
 
-use super::{access, error::ApiError, healthz, inboxes, messages, openapi, runs, shutdown, views};
-use crate::service::{config::Token, server::managed_database::Databases};
+use super::{
+    access::{self, Access},
+    error::ApiError,
+    healthz, inboxes, messages, openapi, runs, shutdown, views,
+};
+use crate::service::server::managed_database::Databases;
 
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(40);
 const MAX_BODY_BYTES: usize = 16 * 1024;
 
 /// Builds all routes. The database of `DATABASE_URL` has its web UI and API at the root. Named
 /// databases have them under `/databases/NAME/`, and the root has an overview.
-pub(crate) fn router(databases: Databases, tokens: Vec<Token>, stop: CancellationToken) -> Router {
-    let tokens = Arc::new(tokens);
+pub(crate) fn router(databases: Databases, access: Access, stop: CancellationToken) -> Router {
+    let access = Arc::new(access);
     let (api, document) = api_routes().split_for_parts();
     let document = openapi::complete(document, probe_routes().into_openapi());
     let database_routes = with_access_control(
         api.merge(web_ui_routes()),
         &document,
-        &tokens,
+        &access,
         "There is no such endpoint. See /openapi.json for the list of endpoints",
     );
 
     let has_names = databases.iter().any(|database| database.name().is_some());
     let root = if has_names {
-        let overview = overview_routes(&databases, document, &tokens);
+        let overview = overview_routes(&databases, document, &access);
         nest_databases(overview, &databases, database_routes)
     } else {
         database_routes
@@ -114,7 +118,7 @@ fn web_ui_routes() -> Router {
 fn overview_routes(
     databases: &Databases,
     database_document: OpenApi,
-    tokens: &Arc<Vec<Token>>,
+    access: &Arc<Access>,
 ) -> Router {
     let (api, document) = OpenApiRouter::with_openapi(openapi::empty_document())
         .routes(routes!(inboxes::status_of_all))
@@ -128,7 +132,7 @@ fn overview_routes(
     with_access_control(
         api.route("/", get(views::databases)),
         &document,
-        tokens,
+        access,
         "There is no such endpoint. The endpoints of each database are under /databases/NAME/",
     )
 }
@@ -154,12 +158,12 @@ fn nest_databases(mut root: Router, databases: &Databases, database_routes: Rout
 fn with_access_control(
     protected: Router,
     document: &OpenApi,
-    tokens: &Arc<Vec<Token>>,
+    access: &Arc<Access>,
     not_found_detail: &'static str,
 ) -> Router {
     let document = Json(Arc::new(document.clone()));
     let access_control =
-        middleware::from_fn_with_state(Arc::clone(tokens), access::require_authorization);
+        middleware::from_fn_with_state(Arc::clone(access), access::require_authorization);
 
     // A layer applies only to the routes that were added before it.
     protected

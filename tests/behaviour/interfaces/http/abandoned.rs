@@ -26,7 +26,7 @@ async fn the_service_stops_computing_a_plan_when_its_client_disconnects() {
     let database = database().await;
     let init = ["init", "--retention", "366d"];
     inboxd(&database, &init).run().await.success();
-    let service = inboxd(&database, &["serve"]).start();
+    let service = inboxd(&database, &["serve"]).without_token().start();
     eventually("the service answers", async || service.status().await).await;
     let pid = service.process.id().unwrap();
 

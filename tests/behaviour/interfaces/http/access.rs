@@ -11,6 +11,7 @@ async fn tokens_decide_who_reads_and_who_changes() {
     inboxd(&database, &["init"]).run().await.success();
     let (reader, admin) = ("a-token-that-reads", "a-token-that-changes");
     let service = inboxd(&database, &["serve"])
+        .without_token()
         .config(config)
         .env("READ", reader)
         .env("ADMIN", admin)
@@ -28,7 +29,7 @@ async fn tokens_decide_who_reads_and_who_changes() {
         "/openapi.json",
         "/page.css",
     ] {
-        call(&service, "GET", path, 200).await;
+        call(&service, "GET", &format!("{path}?monitor=1"), 200).await;
     }
     for (method, path) in [
         ("GET", "/"),
@@ -77,6 +78,7 @@ async fn the_file_of_a_token_is_read_for_each_request() {
     std::fs::write(&file, "the-first-of-two-tokens\n").unwrap();
     let config = format!("http.read_tokens = [{{ name = 'grafana', file = {file:?} }}]");
     let service = inboxd(&database, &["serve", "--init"])
+        .without_token()
         .config(&config)
         .start();
     eventually("the service answers", async || {
@@ -103,9 +105,29 @@ async fn the_file_of_a_token_is_read_for_each_request() {
     assert_eq!(status("").await, 401, "the file is missing");
 }
 
+async fn serve_without_token() -> Service {
+    let program = inboxd(&database().await, &["serve", "--init"]);
+    let service = program.without_token().start();
+    service.wait_for_status("healthy").await;
+    service
+}
+
+#[tokio::test]
+async fn without_tokens_a_local_client_only_reads_and_is_told_how_to_make_changes() {
+    let service = serve_without_token().await;
+    let refusal = json(call(&service, "POST", "/v1/runs", 403).await).await;
+    for part in ["INBOXD_ADMIN_TOKEN", "Readers will then", "command line"] {
+        assert!(refusal["detail"].to_string().contains(part), "{refusal}");
+    }
+
+    let page = call(&service, "GET", "/", 200).await.text().await.unwrap();
+    assert!(page.contains("the buttons need an admin token"), "{page}");
+    assert!(!page.contains("data-request"), "{page}");
+}
+
 #[tokio::test]
 async fn without_tokens_a_name_that_leads_here_gives_no_access() {
-    let (_database, service) = serve_new_inbox("").await;
+    let service = serve_without_token().await;
     let renamed = service
         .request("GET", "/v1/status")
         .header("host", "evil.example.org:8087")
@@ -117,7 +139,7 @@ async fn without_tokens_a_name_that_leads_here_gives_no_access() {
 
 #[tokio::test]
 async fn without_tokens_a_reverse_proxy_on_this_host_gives_no_access() {
-    let (_database, service) = serve_new_inbox("").await;
+    let service = serve_without_token().await;
     for header in [
         "x-forwarded-for",
         "x-forwarded-host",
@@ -126,7 +148,7 @@ async fn without_tokens_a_reverse_proxy_on_this_host_gives_no_access() {
         "via",
     ] {
         let request = service
-            .request("POST", "/v1/runs")
+            .request("GET", "/v1/status")
             .header(header, "203.0.113.7");
         assert_eq!(request.send().await.unwrap().status(), 403, "{header}");
     }
@@ -138,10 +160,12 @@ async fn more_slow_clients_than_file_descriptors_stop_neither_probes_nor_runs() 
     let scenario = Scenario::inbox().await;
     let service = scenario.inboxd(&["serve"]).limit_files(128).start();
     service.wait_for_status("healthy").await;
-    let half_a_body = "PUT /v1/pause HTTP/1.1\r\nhost: localhost\r\n\
-                       content-type: application/json\r\ncontent-length: 99\r\n\r\n{";
+    let half_a_body = format!(
+        "PUT /v1/pause HTTP/1.1\r\nhost: localhost\r\nauthorization: Bearer {ADMIN_TOKEN}\r\n\
+         content-type: application/json\r\ncontent-length: 99\r\n\r\n{{"
+    );
     let mut clients = Vec::new();
-    for request in ["", "GET /livez HTTP/1.1\r\nhost", half_a_body] {
+    for request in ["", "GET /livez HTTP/1.1\r\nhost", &half_a_body] {
         for _ in 0..140 {
             clients.push(send_part(&service, request).await);
         }

@@ -1,0 +1,77 @@
+//! The service behind a real nginx on the same host.
+
+use std::process::Command;
+
+use serde_json::json;
+
+use crate::{
+    browser::run_browser,
+    support::{ADMIN_TOKEN, Process, Service, free_port, scenario::Scenario},
+};
+
+const DEFAULT_LOCATION: &str = "location / { proxy_pass http://127.0.0.1:8087; }";
+
+/// Starts nginx with this `location`, and sends all further requests to the service through it.
+fn put_behind_nginx(service: &mut Service, location: &str) -> Process {
+    let (port, folder) = (free_port(), tempfile::tempdir().unwrap());
+    let location = location.replace("http://127.0.0.1:8087", &service.url);
+    let temporary_paths = ["client_body", "proxy", "fastcgi", "scgi", "uwsgi"]
+        .map(|module| format!("{module}_temp_path {module};"))
+        .concat();
+    let config = format!(
+        "daemon off; master_process off; pid nginx.pid; events {{}}
+         http {{
+           access_log off; {temporary_paths}
+           server {{ listen 127.0.0.1:{port}; {location} }}
+         }}"
+    );
+    std::fs::write(folder.path().join("nginx.conf"), config).unwrap();
+    service.url = format!("http://127.0.0.1:{port}");
+
+    let mut nginx = Command::new("/usr/sbin/nginx");
+    nginx.args(["-e", "stderr", "-c", "nginx.conf", "-p"]);
+    Process::start(nginx.arg(folder.path()), folder, port)
+}
+
+#[tokio::test]
+async fn behind_a_plain_proxy_pass_only_a_client_with_a_token_makes_changes() {
+    let scenario = Scenario::inbox().await;
+    for (program, codes, retention) in [
+        (
+            scenario.inboxd(&["serve"]).without_token(),
+            [403, 403],
+            "7days",
+        ),
+        (scenario.inboxd(&["serve"]), [200, 202], "1day"),
+    ] {
+        let mut service = program.start();
+        let _nginx = put_behind_nginx(&mut service, DEFAULT_LOCATION);
+        service.wait_for_status("healthy").await;
+
+        let change = service
+            .request("PATCH", "/v1/inboxes/inbox/policy")
+            .json(&json!({ "retention": "1d", "removal_delay": "0s" }));
+        let change = change.send().await.unwrap();
+        let run = service.send("POST", "/v1/runs").await;
+        assert_eq!([change.status(), run.status()], codes);
+        let policies = scenario.ok(&["policy", "--json"]).await.json();
+        assert_eq!(policies[0]["retention"], retention);
+    }
+}
+
+#[tokio::test]
+async fn the_buttons_work_through_nginx_with_the_lines_of_the_guide() {
+    let guide = include_str!("../../docs/http-api.md");
+    let (_, rest) = guide.split_once("```nginx").unwrap();
+    let (location, _) = rest.split_once("```").unwrap();
+
+    let read_token = "a-token-that-reads";
+    let scenario = Scenario::inbox().await;
+    let program = scenario.inboxd(&["serve"]);
+    let mut service = program.env("INBOXD_READ_TOKEN", read_token).start();
+    let _nginx = put_behind_nginx(&mut service, location);
+    service.wait_for_status("healthy").await;
+
+    let url = service.url.replace("127.0.0.1", "inboxd.test");
+    run_browser("login.mjs", &[&url, read_token, ADMIN_TOKEN]).await;
+}
