@@ -23,7 +23,11 @@ fn endpoints(document: &Value) -> String {
             } else {
                 format!("?{}", query.join("&"))
             };
-            let summary = operation["summary"].as_str().unwrap().trim_end_matches('.');
+            let summary = operation["summary"]
+                .as_str()
+                .unwrap()
+                .trim_end_matches('.')
+                .replace('\n', " ");
             rows += &format!(
                 "| `{} {path}{query}` | {summary} |\n",
                 method.to_uppercase()

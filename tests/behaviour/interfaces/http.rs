@@ -3,6 +3,7 @@
 mod abandoned;
 mod access;
 mod openapi;
+mod refusals;
 
 use chrono::{DateTime, Utc};
 use reqwest::Response;
@@ -255,8 +256,8 @@ async fn a_guessed_request_is_answered_with_the_right_form() {
         (policy, json!({ "retention": 7 }), r#""36h" or "7d""#),
         (policy, json!({ "ahead": "7d" }), "a number of days"),
         (policy, json!({ "consumer_roles": "a" }), "square brackets"),
-        ("GET /v1/plan?days=7d", Value::Null, "a whole number"),
-        ("GET /v1/runs/last", Value::Null, "a whole number"),
+        ("GET /v1/plan?days=7d", json!({}), "a whole number"),
+        ("GET /v1/runs/last", json!({}), "a whole number"),
     ] {
         let (method, path) = request.split_once(' ').unwrap();
         let response = service.request(method, path).json(&body).send().await;

@@ -11,7 +11,7 @@ use axum::{
     },
 };
 use serde::{Deserialize, de::DeserializeOwned};
-use utoipa::IntoParams;
+use utoipa::{IntoParams, ToSchema};
 
 use super::error::ApiError;
 
@@ -27,7 +27,7 @@ pub(super) struct Body<T>(pub(super) T);
 
 /// The JSON body of a request.
 pub(super) trait RequestBody: DeserializeOwned {
-    /// A valid body, which the error for an invalid one shows.
+    /// A sentence with a valid body, for the OpenAPI document and for errors.
     const EXAMPLE: &str;
 }
 
@@ -47,7 +47,7 @@ fn invalid_body<T: RequestBody>(rejection: JsonRejection) -> ApiError {
         Some(cause) => format!("The request body is invalid: {cause}"),
         None => rejection.body_text(),
     };
-    let detail = format!("{cause}. Send JSON such as {}", T::EXAMPLE);
+    let detail = format!("{cause}. {}", T::EXAMPLE);
     ApiError::new(rejection.status(), "invalid-request", detail)
 }
 
@@ -72,8 +72,16 @@ impl ReasonQuery {
     }
 }
 
-impl RequestBody for ReasonQuery {
-    const EXAMPLE: &str = r#"{"reason": "audit"}"#;
+/// An optional body, in place of the query parameter `reason`.
+#[derive(Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub(super) struct ReasonBody {
+    #[serde(default)]
+    reason: String,
+}
+
+impl RequestBody for ReasonBody {
+    const EXAMPLE: &str = r#"Send JSON such as {"reason": "audit"}"#;
 }
 
 /// The reason from the query string, or else from an optional body `{"reason": "…"}`.
@@ -86,13 +94,13 @@ impl<S: Send + Sync> FromRequest<S> for Reason {
         let Query(query): Query<ReasonQuery> = request.extract_parts().await?;
         let bytes = Bytes::from_request(request, state)
             .await
-            .map_err(|rejection| invalid_body::<ReasonQuery>(rejection.into()))?;
+            .map_err(|rejection| invalid_body::<ReasonBody>(rejection.into()))?;
         if bytes.is_empty() {
             return Ok(Self(query.reason));
         }
 
-        let Json(ReasonQuery { reason }) =
-            Json::from_bytes(&bytes).map_err(invalid_body::<ReasonQuery>)?;
+        let Json(ReasonBody { reason }) =
+            Json::from_bytes(&bytes).map_err(invalid_body::<ReasonBody>)?;
         Ok(Self(query.or(reason)))
     }
 }

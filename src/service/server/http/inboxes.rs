@@ -9,7 +9,7 @@ use utoipa::ToSchema;
 use super::{
     access::Authorized,
     error::{ApiError, ApiResult},
-    extract::{Body, Path, Query, Reason, ReasonQuery, RequestBody},
+    extract::{Body, Path, Query, Reason, ReasonBody, ReasonQuery, RequestBody},
 };
 use crate::service::{
     commands::{acknowledge, hold, policy, unmanage},
@@ -31,7 +31,7 @@ pub(super) struct Hold {
 }
 
 impl RequestBody for Settings {
-    const EXAMPLE: &str = r#"{"retention": "30d"}"#;
+    const EXAMPLE: &str = r#"Send JSON such as {"retention": "30d"}"#;
 }
 
 /// Returns the result of the latest health check: the health status, problems and inboxes.
@@ -110,7 +110,7 @@ pub(super) async fn partitions(
 #[utoipa::path(
     put, path = "/v1/inboxes/{name}/partitions/{day}/hold",
     params(("name" = String, Path), ("day" = String, Path), ReasonQuery),
-    responses((status = 200, body = Hold))
+    request_body = ReasonBody, responses((status = 200, body = Hold))
 )]
 pub(super) async fn hold_day(
     database: Authorized,
@@ -145,7 +145,7 @@ pub(super) async fn release_day(
 #[utoipa::path(
     post, path = "/v1/inboxes/{name}/partitions/{day}/acknowledge",
     params(("name" = String, Path), ("day" = String, Path), ReasonQuery),
-    responses((status = 204))
+    request_body = ReasonBody, responses((status = 204))
 )]
 pub(super) async fn acknowledge_day(
     database: Authorized,
@@ -163,7 +163,7 @@ pub(super) async fn acknowledge_day(
 #[utoipa::path(
     post, path = "/v1/inboxes/{name}/doubled/acknowledge",
     params(("name" = String, Path), ReasonQuery),
-    responses((status = 204))
+    request_body = ReasonBody, responses((status = 204))
 )]
 pub(super) async fn acknowledge_doubled(
     database: Authorized,
@@ -181,7 +181,7 @@ pub(super) async fn acknowledge_doubled(
 #[utoipa::path(
     post, path = "/v1/inboxes/{name}/policy/acknowledge",
     params(("name" = String, Path), ReasonQuery),
-    responses((status = 204))
+    request_body = ReasonBody, responses((status = 204))
 )]
 pub(super) async fn acknowledge_policy(
     database: Authorized,
@@ -199,7 +199,7 @@ pub(super) async fn acknowledge_policy(
 #[utoipa::path(
     post, path = "/v1/inboxes/{name}/publications/{publication}/acknowledge",
     params(("name" = String, Path), ("publication" = String, Path), ReasonQuery),
-    responses((status = 204))
+    request_body = ReasonBody, responses((status = 204))
 )]
 pub(super) async fn acknowledge_publication(
     database: Authorized,
@@ -231,7 +231,8 @@ pub(super) struct ChangedPolicy {
 /// `keep_while` contains SQL, so this request can only remove it, by setting it to `""`.
 #[utoipa::path(
     patch, path = "/v1/inboxes/{name}/policy", params(("name" = String, Path), ReasonQuery),
-    request_body = Settings, responses((status = 200, body = ChangedPolicy))
+    request_body(content = Settings, description = Settings::EXAMPLE),
+    responses((status = 200, body = ChangedPolicy))
 )]
 pub(super) async fn change_policy(
     database: Authorized,
@@ -239,7 +240,13 @@ pub(super) async fn change_policy(
     Query(query): Query<ReasonQuery>,
     Body(settings): Body<Settings>,
 ) -> ApiResult<Json<ChangedPolicy>> {
-    require_changeable(&settings)?;
+    // keep_while runs as the table's owner, so an HTTP token would allow arbitrary SQL.
+    if settings.condition().is_some() {
+        return Err(ApiError::invalid(
+            "keep_while contains SQL, so it cannot be set through the HTTP API: use \
+             `inboxd policy --keep-while` instead",
+        ));
+    }
     let context = database.command_context(Some(name), query.reason);
     let changed = database
         .execute_and_refresh(policy::change_one(&context, &settings))
@@ -250,28 +257,6 @@ pub(super) async fn change_policy(
         accepted_ids: changed.accepted_ids,
         policy: changed.policy,
     }))
-}
-
-/// Refuses the settings that the HTTP API may not change.
-fn require_changeable(settings: &Settings) -> ApiResult<()> {
-    // keep_while runs as the table's owner, so an HTTP token would allow arbitrary SQL.
-    // An empty keep_while contains no SQL, and is allowed.
-    if settings.condition().is_some() {
-        return Err(ApiError::invalid(
-            "keep_while contains SQL, so it cannot be set through the HTTP API: use \
-             `inboxd policy --keep-while` instead",
-        ));
-    }
-    if settings.table.is_some()
-        || settings.partition_by.is_some()
-        || settings.partition_schema.is_some()
-    {
-        return Err(ApiError::invalid(
-            "The settings table, partition_by and partition_schema cannot be changed: remove them \
-             from the request",
-        ));
-    }
-    Ok(())
 }
 
 /// Stops maintaining an inbox. The table keeps its messages, and still detects duplicates. A

@@ -11,6 +11,7 @@ mod openapi;
 mod routes;
 mod runs;
 mod shutdown;
+mod unknown_input;
 mod views;
 
 pub(crate) use self::access::LocalAccess;

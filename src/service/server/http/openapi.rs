@@ -18,7 +18,9 @@ const TOKEN_SCHEME: &str = "token";
 #[openapi(
     info(
         title = "inboxd",
-        description = "Exactly-once message processing with a partitioned PostgreSQL inbox"
+        description = "Exactly-once message processing with a partitioned PostgreSQL inbox. Every \
+            change needs an admin token. An operation under `/v1` refuses any query parameter or \
+            field that it does not declare. If it declares no body, it accepts only `{}`."
     ),
     components(schemas(ApiError))
 )]
@@ -34,6 +36,7 @@ pub(super) fn complete(mut document: OpenApi, without_token: OpenApi) -> OpenApi
     declare_token(&mut document);
     document.merge(without_token);
     complete_operations(&mut document);
+    make_reason_bodies_optional(&mut document);
     allow_more_fields_in_policy(&mut document);
     document
 }
@@ -52,6 +55,18 @@ fn declare_token(document: &mut OpenApi) {
     let paths = document.paths.paths.values_mut();
     for read in paths.filter_map(|path| path.get.as_mut()) {
         read.security = Some(vec![token.clone(), SecurityRequirement::default()]);
+    }
+}
+
+/// Declaring these bodies as an `Option` would also declare `null` as valid.
+fn make_reason_bodies_optional(document: &mut OpenApi) {
+    let reason = RefOr::T(Content::new(Some(Ref::from_schema_name("ReasonBody"))));
+    for operation in operations_mut(document) {
+        if let Some(RefOr::T(body)) = &mut operation.request_body
+            && body.content.values().eq([&reason])
+        {
+            body.required = None;
+        }
     }
 }
 

@@ -15,12 +15,15 @@ use tower_http::{
     add_extension::AddExtension, catch_panic::CatchPanicLayer, timeout::TimeoutLayer,
 };
 use utoipa::openapi::OpenApi;
-use utoipa_axum::{router::OpenApiRouter, routes};
+use utoipa_axum::{
+    router::{OpenApiRouter, UtoipaMethodRouter},
+    routes,
+};
 
 use super::{
     access::{self, Access},
     error::ApiError,
-    healthz, inboxes, messages, openapi, runs, shutdown, views,
+    healthz, inboxes, messages, openapi, runs, shutdown, unknown_input, views,
 };
 use crate::service::server::managed_database::Databases;
 
@@ -64,24 +67,34 @@ pub(crate) fn router(databases: Databases, access: Access, stop: CancellationTok
 
 /// The API of one database.
 fn api_routes() -> OpenApiRouter {
-    OpenApiRouter::with_openapi(openapi::empty_document())
-        .routes(routes!(inboxes::status))
-        .routes(routes!(inboxes::list))
-        .routes(routes!(inboxes::read, inboxes::unmanage_inbox))
-        .routes(routes!(inboxes::change_policy))
-        .routes(routes!(inboxes::acknowledge_day))
-        .routes(routes!(inboxes::acknowledge_doubled))
-        .routes(routes!(inboxes::acknowledge_policy))
-        .routes(routes!(inboxes::acknowledge_publication))
-        .routes(routes!(runs::repair))
-        .routes(routes!(runs::events))
-        .routes(routes!(inboxes::partitions))
-        .routes(routes!(inboxes::hold_day, inboxes::release_day))
-        .routes(routes!(messages::find_message, messages::forget_message))
-        .routes(routes!(runs::plan))
-        .routes(routes!(runs::runs, runs::start_run))
-        .routes(routes!(runs::read_run))
-        .routes(routes!(runs::pause, runs::resume))
+    api([
+        routes!(inboxes::status),
+        routes!(inboxes::list),
+        routes!(inboxes::read, inboxes::unmanage_inbox),
+        routes!(inboxes::change_policy),
+        routes!(inboxes::acknowledge_day),
+        routes!(inboxes::acknowledge_doubled),
+        routes!(inboxes::acknowledge_policy),
+        routes!(inboxes::acknowledge_publication),
+        routes!(runs::repair),
+        routes!(runs::events),
+        routes!(inboxes::partitions),
+        routes!(inboxes::hold_day, inboxes::release_day),
+        routes!(messages::find_message, messages::forget_message),
+        routes!(runs::plan),
+        routes!(runs::runs, runs::start_run),
+        routes!(runs::read_run),
+        routes!(runs::pause, runs::resume),
+    ])
+}
+
+/// Joins endpoints under `/v1`. Unlike the probes and the web UI, they refuse unknown input.
+fn api(endpoints: impl IntoIterator<Item = UtoipaMethodRouter>) -> OpenApiRouter {
+    let mut router = OpenApiRouter::with_openapi(openapi::empty_document());
+    for endpoint in endpoints {
+        router = router.routes(unknown_input::refuse(endpoint));
+    }
+    router
 }
 
 /// The endpoints for monitoring, of one database or of all.
@@ -120,9 +133,7 @@ fn overview_routes(
     database_document: OpenApi,
     access: &Arc<Access>,
 ) -> Router {
-    let (api, document) = OpenApiRouter::with_openapi(openapi::empty_document())
-        .routes(routes!(inboxes::status_of_all))
-        .split_for_parts();
+    let (api, document) = api([routes!(inboxes::status_of_all)]).split_for_parts();
     let probes = openapi::for_all_databases(probe_routes().into_openapi());
     let mut document = openapi::complete(document, probes);
 

@@ -148,6 +148,7 @@ pub(super) async fn read_run(
 
 /// A request to pause maintenance.
 #[derive(Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
 pub(super) struct PauseRequest {
     /// The time at which maintenance resumes automatically.
     until: DateTime<Utc>,
@@ -158,13 +159,14 @@ pub(super) struct PauseRequest {
 }
 
 impl RequestBody for PauseRequest {
-    const EXAMPLE: &str = r#"{"until": "2027-01-31T18:00:00Z"}"#;
+    const EXAMPLE: &str = r#"Send JSON such as {"until": "2027-01-31T18:00:00Z"}"#;
 }
 
 /// Pauses the maintenance of all inboxes, without waiting for an active run to end.
 #[utoipa::path(
     put, path = "/v1/pause", params(ReasonQuery),
-    request_body = PauseRequest, responses((status = 200, body = Paused))
+    request_body(content = PauseRequest, description = PauseRequest::EXAMPLE),
+    responses((status = 200, body = Paused))
 )]
 pub(super) async fn pause(
     database: Authorized,

@@ -119,7 +119,11 @@ async fn every_request_and_response_has_a_schema_and_every_change_takes_a_reason
                 .replace("{day}", "2027-03-01")
                 .replace(['{', '}'], "");
             let needs_body = service.send(&method.to_uppercase(), &path).await.status() == 415;
-            assert_eq!(operation["requestBody"].is_object(), needs_body, "{place}");
+            assert_eq!(
+                operation["requestBody"]["required"] == true,
+                needs_body,
+                "{place}"
+            );
         }
     }
     assert_eq!(ids.len(), 31, "{ids:?}");
