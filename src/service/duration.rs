@@ -5,10 +5,12 @@
 
 use std::time::Duration;
 
-pub(crate) use humantime_serde::serialize;
-use humantime_serde::{Serde, re::humantime::parse_duration};
+use humantime_serde::{
+    Serde,
+    re::humantime::{format_duration, parse_duration},
+};
 use serde::{
-    Deserialize, Deserializer,
+    Deserialize, Deserializer, Serialize, Serializer,
     de::{Error, Unexpected},
 };
 use serde_json::Value;
@@ -16,6 +18,35 @@ use serde_json::Value;
 /// These limits keep a parsed duration below 10^11 years, far from where `humantime` panics.
 const MAX_TEXT_BYTES: usize = 100;
 const MAX_DIGITS: usize = 10;
+
+const DAY: Duration = Duration::from_hours(24);
+
+/// The form in the database, in which 60 days are `1month 29days 13h 26m 24s`. It cannot change,
+/// because all versions of inboxd compare a stored policy with their own as text.
+pub(crate) mod stored {
+    pub(crate) use humantime_serde::serialize;
+
+    pub(crate) use super::deserialize;
+}
+
+/// Serializes a `Duration` or an `Option<Duration>` in days and smaller units, as in `90days 12h`.
+pub(crate) fn serialize<T, S>(duration: &T, serializer: S) -> Result<S::Ok, S::Error>
+where
+    T: Into<Option<Duration>> + Copy,
+    S: Serializer,
+{
+    (*duration).into().map(to_text).serialize(serializer)
+}
+
+fn to_text(duration: Duration) -> String {
+    let days = duration.as_secs() / DAY.as_secs();
+    let rest = duration - Duration::from_secs(days * DAY.as_secs());
+    match days {
+        0 | 1 => format_duration(duration).to_string(),
+        _ if rest.is_zero() => format!("{days}days"),
+        _ => format!("{days}days {}", format_duration(rest)),
+    }
+}
 
 /// Parses text such as `36h`. The error does not quote the text, which may be a misplaced secret.
 pub(crate) fn parse(text: &str) -> Result<Duration, &'static str> {
@@ -51,4 +82,27 @@ where
     };
     let expected = r#"a duration such as "36h" or "7d""#;
     Err(Error::invalid_value(unexpected, &expected))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::service::format;
+
+    #[test]
+    fn a_duration_is_printed_in_days_and_smaller_units_and_accepted_as_printed() {
+        for (input, in_json, in_words) in [
+            ("0s", "0s", "0 seconds"),
+            ("60s", "1m", "1 minute"),
+            ("24h", "1day", "1 day"),
+            ("36h", "1day 12h", "36 hours"),
+            ("90d", "90days", "90 days"),
+            ("1y", "365days 6h", "8766 hours"),
+        ] {
+            let duration = parse(input).unwrap();
+            assert_eq!(to_text(duration), in_json);
+            assert_eq!(format::duration(duration), in_words);
+            assert_eq!([in_json, in_words].map(parse), [Ok(duration); 2]);
+        }
+    }
 }

@@ -10,14 +10,25 @@ const SECONDS_PER_HOUR: u64 = 3_600;
 const HOURS_PER_DAY: u64 = 24;
 const SECONDS_PER_DAY: u64 = SECONDS_PER_HOUR * HOURS_PER_DAY;
 
-/// Formats a day as `Fri 25 Dec`.
-pub(crate) fn date(instant: DateTime<Utc>) -> String {
-    instant.format("%a %-d %b").to_string()
+/// A date that is further from now than this has its year.
+const NEAR: TimeDelta = TimeDelta::days(90);
+
+/// Formats a day as `Fri 25 Dec`, or as `Fri 25 Dec 2026` if it is far from `now`.
+pub(crate) fn date(instant: DateTime<Utc>, now: DateTime<Utc>) -> String {
+    if (instant - now).abs() > NEAR {
+        date_with_year(instant)
+    } else {
+        instant.format("%a %-d %b").to_string()
+    }
 }
 
-/// Formats a time as `Fri 25 Dec 14:30 UTC`.
-pub(crate) fn time(instant: DateTime<Utc>) -> String {
-    instant.format("%a %-d %b %H:%M UTC").to_string()
+pub(crate) fn date_with_year(instant: DateTime<Utc>) -> String {
+    instant.format("%a %-d %b %Y").to_string()
+}
+
+/// Formats a time as `Fri 25 Dec 14:30 UTC`, with the year of [`date`].
+pub(crate) fn time(instant: DateTime<Utc>, now: DateTime<Utc>) -> String {
+    format!("{} {}", date(instant, now), instant.format("%H:%M UTC"))
 }
 
 /// Formats a time as `2026-12-25 14:30:05 UTC`, which can be pasted into SQL.
@@ -144,5 +155,22 @@ pub(crate) fn shell_word(text: &str) -> String {
         text.into()
     } else {
         format!("'{}'", text.replace('\'', r"'\''"))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_date_has_its_year_if_it_is_far_from_now() {
+        let now: DateTime<Utc> = "2026-12-22T12:00:00Z".parse().unwrap();
+        for (days, expected) in [
+            (14, "Tue 5 Jan 12:00 UTC"),
+            (364, "Tue 21 Dec 2027 12:00 UTC"),
+            (-350, "Tue 6 Jan 2026 12:00 UTC"),
+        ] {
+            assert_eq!(time(now + TimeDelta::days(days), now), expected);
+        }
     }
 }

@@ -91,7 +91,10 @@ impl Dates {
         let start = if self.daily_partitions_from == self.now {
             "immediately".into()
         } else {
-            format!("from {}", format::time(self.daily_partitions_from))
+            format!(
+                "from {}",
+                format::time(self.daily_partitions_from, self.now)
+            )
         };
         let removed = match policy.on_expiry {
             OnExpiry::Drop => "dropped",
@@ -104,9 +107,8 @@ impl Dates {
         vec![
             format!("New rows go into daily partitions {start}."),
             format!(
-                "The original table is {removed} with all its rows on {} {}{condition}.",
-                format::date(self.original_removed_at),
-                self.original_removed_at.format("%Y"),
+                "The original table is {removed} with all its rows on {}{condition}.",
+                format::date_with_year(self.original_removed_at),
             ),
         ]
     }

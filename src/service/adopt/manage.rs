@@ -112,7 +112,7 @@ fn first_removal_note(mut inbox: Inbox, now: DateTime<Utc>) -> Option<String> {
     let partitions = removals.iter().filter(|at| *at == first).count();
     Some(format!(
         "The first removal is due on {}, and takes all rows of {}.",
-        format::time(*first),
+        format::time(*first, now),
         format::count(partitions, "existing partition")
     ))
 }

@@ -13,6 +13,7 @@ use super::{
     print::{Output, terminal_width},
     texts,
 };
+use crate::clock;
 use crate::service::{
     commands::{
         acknowledge, history, hold, init, message, pause, policy, preview, repair, unmanage,
@@ -262,7 +263,7 @@ async fn pause(context: &Context, length: Duration, arguments: &Arguments) -> Re
 
     let text = format!(
         "Maintenance is paused until {}. Inserts are not affected.",
-        format::time(until)
+        format::time(until, clock::now())
     );
     Output::new(&json!({ "until": until }), text)
 }

@@ -214,7 +214,7 @@ pub(super) fn unmanaged(unmanaged: &Unmanaged) -> String {
             "\nWARNING Inserts will fail from {}, when the partitions are used up.\n  \
              Before then, create further partitions yourself, or adopt the table again. \
              {WAY_BACK}.",
-            time(from)
+            time(from, clock::now())
         );
     }
     text
@@ -322,7 +322,7 @@ fn policy_rows(shown: &InboxPolicy) -> [(&'static str, String); 8] {
     };
     [
         ("retention", retention),
-        ("ahead", format::count(policy.ahead, "day")),
+        ("ahead", policy.ahead.to_string()),
         ("removal_delay", format::duration(policy.removal_delay)),
         ("on_expiry", policy.on_expiry.to_string()),
         ("consumer_roles", roles),
@@ -409,7 +409,7 @@ fn health_report(snapshot: &Snapshot, inboxes_text: &str) -> String {
     if let Some(pause) = &snapshot.paused {
         text += &format!(
             "Maintenance is paused until {}. To end the pause now, run `inboxd resume`.\n",
-            time(pause.until)
+            time(pause.until, clock::now())
         );
     }
     text
@@ -446,7 +446,7 @@ fn runway_text(runway: TimeDelta, now: DateTime<Utc>) -> String {
         return "run out of partitions".into();
     }
     // The runway ends at midnight, which belongs to the first day without a partition.
-    let last_day = date(now + runway - TimeDelta::seconds(1));
+    let last_day = date(now + runway - TimeDelta::seconds(1), now);
     format!(
         "partitions for the next {}, until {last_day}",
         rounded(runway)
@@ -462,7 +462,7 @@ pub(super) fn plan(steps: &[PlannedStep]) -> String {
         |a: &PlannedStep, b: &PlannedStep| Day::containing(a.at) == Day::containing(b.at);
     let mut text = String::new();
     for steps_of_day in steps.chunk_by(is_same_day) {
-        text += &format!("{}\n", date(steps_of_day[0].at));
+        text += &format!("{}\n", date(steps_of_day[0].at, clock::now()));
         text.extend(steps_of_day.iter().map(planned_step_lines));
     }
     text

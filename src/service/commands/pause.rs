@@ -47,7 +47,7 @@ pub(crate) async fn pause(
             reason: reason.clone(),
         }),
         // The event names no inbox, because a pause applies to the whole database.
-        context.event_sql(None, format!("pause until {}", format::time(until))),
+        context.event_sql(None, format!("pause until {}", format::time(until, now))),
     ];
     store::write(&mut session, statements).await?;
 
@@ -101,7 +101,7 @@ fn require_valid_end(until: DateTime<Utc>, inboxes: &[Inbox], now: DateTime<Utc>
         return Err(Error::invalid(format!(
             "an inbox that is partitioned by UUIDv7 ids would run out of partitions on {}, and \
              then reject inserts: choose a shorter pause",
-            format::time(runway_end)
+            format::time(runway_end, now)
         )));
     }
 

@@ -183,15 +183,15 @@ fn effect_on_accepted_ids(old: &Inbox, new: &Inbox, now: DateTime<Utc>) -> Optio
         ),
         Ordering::Greater if after < before => Some(format!(
             "After the next maintenance run, the inbox accepts ids from {} instead of {}.",
-            format::time(after),
-            format::time(before)
+            format::time(after, now),
+            format::time(before, now)
         )),
         Ordering::Greater if before == DateTime::UNIX_EPOCH => None,
         Ordering::Greater => Some(format!(
             "The inbox still accepts ids only from {}. A longer retention period does not bring \
              a removed partition back. For older messages, see \"Processing an old backlog\" in \
              docs/uuidv7.md.",
-            format::time(before)
+            format::time(before, now)
         )),
     }
 }

@@ -4,6 +4,7 @@
 use chrono::{DateTime, Utc};
 use serde::Serialize;
 
+use crate::clock;
 use crate::service::{
     error::{Error, Result},
     format,
@@ -93,7 +94,10 @@ fn unregister_sql(context: &Context, unmanaged: &Unmanaged) -> Vec<Sql> {
     let name = &unmanaged.inbox;
     let mut description = format!("unmanage {name}");
     if let Some(from) = unmanaged.inserts_fail_from {
-        description += &format!(", whose inserts will fail from {}", format::time(from));
+        description += &format!(
+            ", whose inserts will fail from {}",
+            format::time(from, clock::now())
+        );
     }
     vec![
         inboxes::delete_sql(name),

@@ -145,10 +145,10 @@ impl<'a> DueSteps<'a> {
 
         let kind = ProblemKind::MissingPartition;
         let summary = match days.len() {
-            1 => format!("no partition for {}", date(first_start)),
+            1 => format!("no partition for {}", date(first_start, now)),
             number => format!(
                 "no partition for {} and {}",
-                date(first_start),
+                date(first_start, now),
                 count(number - 1, "more day")
             ),
         };
@@ -198,8 +198,8 @@ impl<'a> DueSteps<'a> {
             "First raise the retention period with {}, and in your configuration if that sets it. \
              Otherwise the ids from {} until {} will still fail.",
             raise.with(format!("--retention {days}d")),
-            time(skipped_from),
-            time(first_created)
+            time(skipped_from, self.observation.now),
+            time(first_created, self.observation.now)
         ))
     }
 
@@ -244,7 +244,7 @@ impl<'a> DueSteps<'a> {
 
         let summary = format!(
             "the partitions after {} do not accept inserts yet",
-            date(last_open.start())
+            date(last_open.start(), self.observation.now)
         );
         let problem =
             Problem::warning(ProblemKind::MissingPartition, summary).detail(LAST_PARTITION_GROWS);
@@ -333,8 +333,11 @@ impl<'a> DueSteps<'a> {
              suggests that a query is running there. Each run has therefore postponed its \
              removals. Messages are not affected. From {} onwards, inboxd will no longer wait, and \
              its removals can then cancel queries on the standby.",
-            time(since),
-            time(since + self.observation.max_postponement),
+            time(since, self.observation.now),
+            time(
+                since + self.observation.max_postponement,
+                self.observation.now
+            ),
         );
         let remedy = "End the long-running query or dump on the standby, or the long-running \
                       transaction on the primary. Alternatively, set schedule.cron to a time at \
@@ -463,7 +466,7 @@ impl<'a> DueSteps<'a> {
             return problem.remedy(format!(
                 "Fix the cause of the error, and then run {run}. Otherwise the inboxd service \
                  will try again at {}.",
-                time(retry.at)
+                time(retry.at, self.observation.now)
             ));
         }
 

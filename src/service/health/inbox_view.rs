@@ -8,6 +8,7 @@ use strum::VariantArray;
 use utoipa::ToSchema;
 
 use super::{PartitionView, Problem, Status};
+use crate::clock;
 use crate::service::{
     format,
     inbox::{Day, FilterProgress, Inbox, PartitionBy, Policy, QualifiedName, Scope, Stage},
@@ -239,7 +240,10 @@ impl InboxView {
         if from == DateTime::UNIX_EPOCH {
             return Some("currently accepts ids of any age".into());
         }
-        Some(format!("accepts ids from {}", format::time(from)))
+        Some(format!(
+            "accepts ids from {}",
+            format::time(from, clock::now())
+        ))
     }
 
     /// Marks the new messages and the duplicates per minute as unknown, for this reason.

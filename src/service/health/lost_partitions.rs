@@ -1,6 +1,8 @@
 //! Reports partitions of today or earlier that somebody has dropped, truncated or detached. The
 //! inbox is failing until the partition is back or an operator has acknowledged the loss.
 
+use chrono::{DateTime, Utc};
+
 use super::{Problem, ProblemKind, due_steps::DueSteps, remedies};
 use crate::service::{
     format,
@@ -29,7 +31,12 @@ pub(super) fn problems(
     }
 
     let mut problems = Vec::new();
-    problems.extend(gone_partitions_problem(inbox, &gone, inboxd));
+    problems.extend(gone_partitions_problem(
+        inbox,
+        &gone,
+        observation.now,
+        inboxd,
+    ));
     problems.extend(detached_partitions_problem(
         inbox,
         &detached,
@@ -43,9 +50,10 @@ pub(super) fn problems(
 fn gone_partitions_problem(
     inbox: &Inbox,
     gone: &[&Partition],
+    now: DateTime<Utc>,
     inboxd: &Command,
 ) -> Option<Problem> {
-    let summary = format!("the messages of {} are gone", describe_days(gone)?);
+    let summary = format!("the messages of {} are gone", describe_days(gone, now)?);
     let acknowledge = acknowledge_command(inbox, gone, inboxd);
     let tables: Vec<_> = gone.iter().map(|partition| &partition.name).collect();
 
@@ -70,7 +78,7 @@ fn detached_partitions_problem(
     due: &DueSteps,
     inboxd: &Command,
 ) -> Option<Problem> {
-    let dates = describe_days(detached)?;
+    let dates = describe_days(detached, observation.now)?;
     let summary = match detached.len() {
         1 => format!("the partition for {dates} is detached"),
         _ => format!("the partitions for {dates} are detached"),
@@ -160,9 +168,9 @@ fn distinct_days(lost: &[&Partition]) -> Vec<Day> {
 }
 
 /// Formats the lost days, such as `Fri 25 Dec and 2 more days`. Returns `None` if there are none.
-fn describe_days(lost: &[&Partition]) -> Option<String> {
+fn describe_days(lost: &[&Partition], now: DateTime<Utc>) -> Option<String> {
     let days = distinct_days(lost);
-    let first_day = format::date(days.first()?.start());
+    let first_day = format::date(days.first()?.start(), now);
     // A partition without a lower bound is named after its last day.
     let has_lower_bound = lost.first()?.range.from.instant().is_some();
 

@@ -46,7 +46,7 @@ pub(super) fn problem(
             "The partition {} was due for removal on {}. {cause} Messages are not affected, but \
              the inbox keeps growing.",
             oldest.name,
-            format::date(due_at)
+            format::date(due_at, conditions.now)
         ))
         .remedy(remedy);
     Some(problem)
@@ -125,7 +125,7 @@ fn cause_and_remedy(
             format!(
                 "Its removal delay ends at {} or later, because maintenance runs were missed or \
                  the delay was restarted.",
-                format::time(at)
+                format::time(at, now)
             ),
             format!(
                 "After an outage or a single change, no action is needed. Otherwise, check {} for \

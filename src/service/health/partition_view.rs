@@ -5,6 +5,7 @@ use serde::Serialize;
 use strum::{Display, VariantArray};
 use utoipa::ToSchema;
 
+use crate::clock;
 use crate::service::{
     format::date,
     inbox::{Day, Inbox, Partition},
@@ -129,8 +130,8 @@ impl PartitionView {
     /// Formats the day for display, such as `Fri 25 Dec`.
     pub(crate) fn date(&self) -> String {
         match (self.from, self.to) {
-            (Some(from), _) => date(from),
-            (None, Some(to)) => format!("before {}", date(to)),
+            (Some(from), _) => date(from, clock::now()),
+            (None, Some(to)) => format!("before {}", date(to, clock::now())),
             (None, None) => "all other days".to_owned(),
         }
     }

@@ -168,7 +168,7 @@ fn describe_first_removal(inbox: &Inbox, now: DateTime<Utc>) -> Option<String> {
     };
     Some(format!(
         "The messages {period} are the first to be removed, at {} or later.",
-        format::time(first_at)
+        format::time(first_at, now)
     ))
 }
 

@@ -102,7 +102,7 @@ impl RemovalRules {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize, Serialize)]
 pub(crate) struct Expiry {
     /// The partition may be removed once this time reaches the policy's `removal_delay`.
-    #[serde(with = "crate::service::duration")]
+    #[serde(with = "crate::service::duration::stored")]
     pub(crate) lasted: Duration,
     pub(crate) last_seen: DateTime<Utc>,
     /// Whether a hold or the configuration of a process has kept the partition, so that `lasted`
@@ -124,7 +124,7 @@ pub(crate) struct GracePeriod {
     /// The first change of the policy since the partition expired.
     pub(crate) changed_at: Option<DateTime<Utc>>,
     /// The longest time between two runs that may remove the partition.
-    #[serde(with = "crate::service::duration")]
+    #[serde(with = "crate::service::duration::stored")]
     pub(crate) run_interval: Duration,
 }
 

@@ -20,8 +20,7 @@ const MAX_DAYS_AHEAD: u16 = 366;
 /// One year, for the time that an expired partition stays.
 const MAX_REMOVAL_DELAY_DAYS: u32 = 366;
 
-#[derive(Debug, Clone, PartialEq, Eq, Deserialize, Serialize, ToSchema)]
-#[serde(deny_unknown_fields)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, ToSchema)]
 pub(crate) struct Policy {
     /// The minimum time that a message is kept. `None` if unknown, in which case nothing expires.
     #[serde(with = "crate::service::duration")]
@@ -165,7 +164,7 @@ impl Policy {
     }
 }
 
-/// Formats the JSON value of a setting. In JSON, 60 days are `1month 29days 13h 26m 24s`.
+/// Formats the JSON value of a setting.
 fn value_text(setting: &str, value: &serde_json::Value) -> String {
     if !matches!(setting, "retention" | "removal_delay") {
         return value.to_string();

@@ -15,9 +15,9 @@ use crate::service::duration;
 #[serde(default)]
 pub(crate) struct Safeguards {
     /// Existing inboxes have stored this value as `from`.
-    #[serde(rename = "from", with = "duration")]
+    #[serde(rename = "from", with = "duration::stored")]
     pub(crate) retention: Option<Duration>,
-    #[serde(with = "duration", skip_serializing_if = "Option::is_none")]
+    #[serde(with = "duration::stored", skip_serializing_if = "Option::is_none")]
     pub(crate) removal_delay: Option<Duration>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) keep_while: Option<String>,

@@ -2,13 +2,17 @@
 //!
 //! They are the last line of the comment on the column by which the table is partitioned.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
 
 use chrono::{DateTime, Utc};
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
-use super::{Bound, Identifier, Policy, QualifiedName, Safeguards, marker};
+use super::{Bound, Identifier, OnExpiry, Policy, QualifiedName, Safeguards, marker};
+use crate::service::duration;
 
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize, Serialize)]
 #[serde(deny_unknown_fields)]
@@ -23,6 +27,7 @@ pub(crate) struct StoredPolicy {
     pub(crate) key: Vec<Identifier>,
     /// How many unique indexes the table had, besides the message key, when it became an inbox.
     pub(crate) other_keys: usize,
+    #[serde(with = "StoredForm")]
     pub(crate) policy: Policy,
     /// For each consumer role, a member that could log in, to notice if it loses that access.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
@@ -42,6 +47,21 @@ pub(crate) struct StoredPolicy {
     /// In a UUIDv7 inbox, the end of the newest removed partition. No earlier partition is created
     /// again, because it would be empty and accept duplicates.
     pub(crate) removed_until: Bound,
+}
+
+/// A [`Policy`] with its durations in the form of [`duration::stored`].
+#[derive(Deserialize, Serialize)]
+#[serde(remote = "Policy", deny_unknown_fields)]
+struct StoredForm {
+    #[serde(with = "duration::stored")]
+    retention: Option<Duration>,
+    ahead: u16,
+    on_expiry: OnExpiry,
+    #[serde(with = "duration::stored")]
+    removal_delay: Duration,
+    consumer_roles: Vec<Identifier>,
+    partition_schema: Identifier,
+    keep_while: Option<String>,
 }
 
 /// The last change of the policy that has let more data go.
@@ -104,6 +124,14 @@ mod tests {
         let loosening: Loosening = serde_json::from_str(stored).unwrap();
         assert_eq!(loosening.former.retention, Some(3 * DAY));
         assert_eq!(serde_json::to_string(&loosening).unwrap(), stored);
+    }
+
+    #[test]
+    fn a_long_retention_is_stored_as_earlier_versions_expect_it() {
+        let mut stored = stored_policy();
+        stored.policy.retention = Some(90 * DAY);
+        let expected = r#""retention":"2months 29days 2h 52m 48s""#;
+        assert!(stored.to_comment(None).contains(expected));
     }
 
     #[test]

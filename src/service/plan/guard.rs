@@ -41,7 +41,7 @@ pub(super) fn open(inbox: &Inbox, earlier: &[Step], now: DateTime<Utc>) -> Optio
         return None;
     }
 
-    let last_day = format::date(days.last_day.start());
+    let last_day = format::date(days.last_day.start(), now);
     let reason = format!("allow inserts to use the partitions up to and including {last_day}");
     Some(Step::new(inbox, Phase::Open, Action::Open(days), reason))
 }

@@ -232,7 +232,7 @@ fn status_text(snapshot: &Snapshot) -> String {
 fn chat_text(database: &Database, snapshot: &Snapshot) -> String {
     let mut lines = vec![format!("inboxd, {database}: {}", snapshot.status)];
     for problem in &snapshot.problems {
-        let since = format::time(problem.since);
+        let since = format::time(problem.since, clock::now());
         lines.push(format!("• {}, since {since}", problem.title));
 
         if let Some(error) = problem.error_text() {

@@ -139,10 +139,11 @@ async fn a_first_look_needs_no_database() {
 }
 
 #[tokio::test]
-async fn sample_messages_show_as_messages_and_duplicates() {
+async fn the_quickstart_shows_messages_and_duplicates_and_its_buttons_need_no_token() {
     let folder = tempfile::tempdir().unwrap();
     std::fs::set_permissions(&folder, Permissions::from_mode(0o755)).unwrap();
     let mut service = inboxd(&nowhere(), &["serve", "--embedded", "--sample-messages"])
+        .without_token()
         .env("XDG_DATA_HOME", folder.path())
         .start();
     let status = eventually("messages and fewer duplicates", async || {
@@ -153,8 +154,12 @@ async fn sample_messages_show_as_messages_and_duplicates() {
             .then_some(status)
     });
     let status = status.await;
+    let page = service.send("GET", "/").await.text().await.unwrap();
+    let run = service.send("POST", "/v1/runs").await;
     service.signal("TERM");
     assert!(service.ended().await.success(), "{}", service.log());
+    assert!(page.contains("POST v1/runs"), "{page}");
+    assert_eq!(run.status(), 202);
     assert_eq!(status["status"], "healthy");
 }
 

@@ -9,6 +9,7 @@ use chrono::{DateTime, Utc};
 use serde::Deserialize;
 use tokio::time::{Instant, sleep};
 
+use crate::clock;
 use crate::service::{
     error::{Error, Result},
     format,
@@ -342,7 +343,7 @@ impl fmt::Display for Blocker {
             }
         }
         if let Some(since) = self.since {
-            write!(f, " since {}", format::time(since))?;
+            write!(f, " since {}", format::time(since, clock::now()))?;
         }
         Ok(())
     }

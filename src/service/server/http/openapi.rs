@@ -4,7 +4,7 @@ use axum::http::StatusCode;
 use utoipa::{
     OpenApi as _,
     openapi::{
-        Content, ObjectBuilder, OpenApi, Ref, RefOr, ResponseBuilder, Schema, Type,
+        Content, ObjectBuilder, OpenApi, Ref, RefOr, ResponseBuilder, Type,
         path::{Operation, Parameter},
         security::{Http, HttpAuthScheme, SecurityRequirement, SecurityScheme},
     },
@@ -37,7 +37,6 @@ pub(super) fn complete(mut document: OpenApi, without_token: OpenApi) -> OpenApi
     document.merge(without_token);
     complete_operations(&mut document);
     make_reason_bodies_optional(&mut document);
-    allow_more_fields_in_policy(&mut document);
     document
 }
 
@@ -67,15 +66,6 @@ fn make_reason_bodies_optional(document: &mut OpenApi) {
         {
             body.required = None;
         }
-    }
-}
-
-/// inboxd refuses unknown fields in a stored policy, and so does the derived schema. Clients must
-/// accept them, because `ChangedPolicy` and later versions add fields.
-fn allow_more_fields_in_policy(document: &mut OpenApi) {
-    let schemas = &mut document.components.get_or_insert_default().schemas;
-    if let Some(RefOr::T(Schema::Object(policy))) = schemas.get_mut("Policy") {
-        policy.additional_properties = None;
     }
 }
 

@@ -17,6 +17,7 @@ use self::{
     text::{number, polyline, size, unquoted, url_encode},
     tiles::{Tile, tiles},
 };
+use crate::clock;
 use crate::service::{
     commands::policy::override_warning,
     format,
@@ -132,10 +133,13 @@ impl Frame {
 
     /// Formats a time as `21:24`, with the date in front if it is not today.
     fn time(&self, instant: &DateTime<Utc>) -> String {
-        let today = self.snapshot.observed_at.map(Day::containing);
-        let is_today = today == Some(Day::containing(*instant));
-        let pattern = if is_today { "%H:%M" } else { "%a %-d %b %H:%M" };
-        instant.format(pattern).to_string()
+        let now = self.snapshot.observed_at.unwrap_or_else(clock::now);
+        let time = instant.format("%H:%M");
+        if Day::containing(*instant) == Day::containing(now) {
+            time.to_string()
+        } else {
+            format!("{} {time}", format::date(*instant, now))
+        }
     }
 
     /// The form that searches one inbox, or all of them. Its fields are filled in with `values`.

@@ -26,7 +26,7 @@ pub(super) fn tiles(inboxes: &[InboxView], now: &Option<DateTime<Utc>>) -> [Tile
         new_messages_tile(inboxes),
         duplicates_tile(inboxes),
         runway_tile(inboxes, *now),
-        disk_tile(inboxes),
+        disk_tile(inboxes, *now),
         dead_rows_tile(inboxes),
     ]
 }
@@ -73,13 +73,13 @@ fn runway_tile(inboxes: &[InboxView], now: Option<DateTime<Utc>>) -> Tile {
     };
     Tile {
         value,
-        label: runway_label(inboxes, now + runway),
+        label: runway_label(inboxes, now + runway, now),
         ..Tile::default()
     }
 }
 
 /// Names the missing partition that ends the runway, or else the last day that has a partition.
-fn runway_label(inboxes: &[InboxView], end: DateTime<Utc>) -> String {
+fn runway_label(inboxes: &[InboxView], end: DateTime<Utc>, now: DateTime<Utc>) -> String {
     // The runway is rounded to seconds, so `end` is up to a second away from midnight.
     let before_end = end - TimeDelta::seconds(1);
     let after_end = end + TimeDelta::seconds(1);
@@ -88,18 +88,24 @@ fn runway_label(inboxes: &[InboxView], end: DateTime<Utc>) -> String {
         .filter(|partition| partition.state == PartitionState::Missing)
         .any(|partition| partition.from.is_some_and(|from| from >= before_end));
     if is_partition_missing {
-        format!("of partitions left; no partition for {}", date(after_end))
+        format!(
+            "of partitions left; no partition for {}",
+            date(after_end, now)
+        )
     } else {
-        format!("of partitions left, until {}", date(before_end))
+        format!("of partitions left, until {}", date(before_end, now))
     }
 }
 
 /// Shows the size on disk, and how much the next removal frees.
-fn disk_tile(inboxes: &[InboxView]) -> Tile {
-    let label = match partitions(inboxes).filter_map(removal_day).min() {
-        Some(day) => {
+fn disk_tile(inboxes: &[InboxView], now: Option<DateTime<Utc>>) -> Tile {
+    let label = match partitions(inboxes).filter_map(removal_day).min().zip(now) {
+        Some((day, now)) => {
             let freed = format::bytes(bytes_removed_on(inboxes, day));
-            format!("on disk; {freed} to be removed on {}", date(day.start()))
+            format!(
+                "on disk; {freed} to be removed on {}",
+                date(day.start(), now)
+            )
         }
         None => "on disk".into(),
     };
