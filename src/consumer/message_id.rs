@@ -102,6 +102,13 @@ impl MessageId {
         Uuid::try_parse(&self.0).unwrap_or_else(|_| self.hash_to_uuid())
     }
 
+    /// Like [`MessageId::uuid`], even for an id that is refused now, but may have been stored by an
+    /// earlier version.
+    #[cfg(feature = "service")]
+    pub(crate) fn uuid_of(id: &str) -> Uuid {
+        Self(id.into()).uuid()
+    }
+
     /// Hashes the text to a UUIDv5, even if the text is a UUID itself.
     fn hash_to_uuid(&self) -> Uuid {
         Uuid::new_v5(&Self::NAMESPACE, self.0.as_bytes())

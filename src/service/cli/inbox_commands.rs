@@ -24,7 +24,7 @@ use crate::service::{
         check::{self, Checker},
     },
     inbox::{Day, Identifier},
-    postgres::{RunRecord, Session, Store, waits::WaitLog},
+    postgres::{RunRecord, Session, Store, messages::Message, waits::WaitLog},
     run::{self, Context, FinishedRun},
 };
 
@@ -285,10 +285,15 @@ async fn find_message(context: &Context, key: &[String]) -> Result<Output> {
 }
 
 async fn forget_message(context: &Context, key: &[String]) -> Result<Output> {
-    let inbox = message::forget(context, key).await?;
-    let text =
-        format!("Deleted the message from {inbox}. Its next delivery will be processed again.");
-    Output::new(&json!({ "inbox": inbox, "forgotten": key }), text)
+    let Message { inbox, note, .. } = message::forget(context, key).await?;
+    let text = format!(
+        "Deleted the message from {inbox}. Its next delivery will be processed again.\n{}",
+        note.as_deref().unwrap_or_default()
+    );
+    Output::new(
+        &json!({ "inbox": inbox, "forgotten": key, "note": note }),
+        text,
+    )
 }
 
 /// Executes the form of `inboxd adopt` that the flags choose: dry run, cancel, undo or adoption.

@@ -487,6 +487,9 @@ pub(super) fn message(message: &Message) -> String {
         "Found the message in {}, in the partition {}.\n",
         message.inbox, message.partition
     );
+    if let Some(note) = &message.note {
+        text += &format!("{note}\n");
+    }
     for (column, value) in &message.row {
         text += &format!("  {column}: {value}\n");
     }

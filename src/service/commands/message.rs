@@ -2,12 +2,15 @@
 //!
 //! The operator identifies the message by one value for each key column, in the key's order.
 
-use uuid::Uuid;
+use std::iter::zip;
 
+use uuid::{Uuid, fmt::Hyphenated};
+
+use crate::consumer::MessageId;
 use crate::service::{
     error::{Error, ErrorKind, Result},
     format,
-    inbox::{Inbox, QualifiedName, time_of_uuid},
+    inbox::{Inbox, PartitionBy, time_of_uuid},
     postgres::{
         Event, EventKind, Session,
         messages::{self, Deletion, Message},
@@ -15,31 +18,42 @@ use crate::service::{
     run::Context,
 };
 
+const FOUND_BY_HASH: &str = "The id is not a UUID, so inboxd has looked up its hash, which is what \
+    the Rust library stores.";
+
+struct Found {
+    inbox: Inbox,
+    /// The key as it is stored.
+    key: Vec<String>,
+    message: Message,
+}
+
 /// Returns the message from each inbox that contains it. Fails if no inbox does.
 pub(crate) async fn find(context: &Context, key: &[String]) -> Result<Vec<Message>> {
     let mut session = context.database.connect().await?;
     let found = search_inboxes(&mut session, context, key).await?;
-    Ok(found.into_iter().map(|(_, message)| message).collect())
+    Ok(found.into_iter().map(|found| found.message).collect())
 }
 
-/// Deletes the message, and returns the name of the inbox that contained it. Fails unless exactly
-/// one inbox has the message, or if a transaction is processing it.
-pub(crate) async fn forget(context: &Context, key: &[String]) -> Result<QualifiedName> {
+/// Deletes the message, and returns it. Fails unless exactly one inbox has the message, or if a
+/// transaction is processing it.
+pub(crate) async fn forget(context: &Context, key: &[String]) -> Result<Message> {
     let mut session = context.database.connect().await?;
-    let found = search_inboxes(&mut session, context, key).await?;
-    let [(inbox, _)] = &found[..] else {
-        let names: Vec<_> = found.iter().map(|(inbox, _)| inbox.name()).collect();
+    let mut found = search_inboxes(&mut session, context, key).await?;
+    if found.len() > 1 {
+        let names: Vec<_> = found.iter().map(|found| found.inbox.name()).collect();
         return Err(Error::invalid(format!(
             "this message is in several inboxes ({}): specify one of them",
             format::list(&names)
         )));
-    };
+    }
 
-    let name = inbox.name();
+    let found = found.remove(0);
+    let name = found.inbox.name();
     let description = format!("forget {name} {}", format::tuple(key));
     let event = Event::new(EventKind::Command, Some(name), description).by(&context.audit);
-    match messages::delete(&mut session, inbox, key, event.insert_sql()).await? {
-        Deletion::Deleted => Ok(name.clone()),
+    match messages::delete(&mut session, &found.inbox, &found.key, event.insert_sql()).await? {
+        Deletion::Deleted => Ok(found.message),
         Deletion::NotFound => Err(unknown_message_error()),
         Deletion::InProgress => Err(Error::new(
             ErrorKind::InProgress,
@@ -48,14 +62,13 @@ pub(crate) async fn forget(context: &Context, key: &[String]) -> Result<Qualifie
     }
 }
 
-/// Searches the inboxes whose key can have these values. Returns each inbox that has the message,
-/// with that message. Fails as invalid if the values fit no inbox's key, and as not found if no
-/// inbox has the message.
+/// Searches the inboxes whose key can have these values. Fails as invalid if the values fit no
+/// inbox's key, and as not found if no inbox has the message.
 async fn search_inboxes(
     session: &mut Session,
     context: &Context,
     key: &[String],
-) -> Result<Vec<(Inbox, Message)>> {
+) -> Result<Vec<Found>> {
     let observation = context.observe(session).await?;
     let inboxes = match context.scope.only {
         Some(_) => vec![observation.only_inbox(&context.scope)?],
@@ -65,12 +78,23 @@ async fn search_inboxes(
 
     let mut found = Vec::new();
     let mut mismatches = Vec::new();
-    let mut rejections = Vec::new();
+    // Why a message that was not found must not be called a new one.
+    let mut caveats = Vec::new();
     for inbox in inboxes {
         match search_inbox(session, &inbox, key).await? {
-            Search::Found(message) => found.push((inbox, message)),
-            Search::NotFound => rejections.extend(explain_rejection(&inbox, key)),
-            Search::KeyMismatch => mismatches.push(explain_mismatch(&inbox, key)),
+            Search::Found(key, message) => found.push(Found {
+                inbox,
+                key,
+                message,
+            }),
+            Search::NotFound => caveats.extend(explain_rejection(&inbox, key)),
+            Search::KeyMismatch => {
+                let mismatch = explain_mismatch(&inbox, key);
+                if inbox.key.columns.len() == key.len() {
+                    caveats.push(format!("Note that {mismatch}"));
+                }
+                mismatches.push(mismatch);
+            }
         }
     }
 
@@ -81,12 +105,12 @@ async fn search_inboxes(
     if !found.is_empty() {
         return Ok(found);
     }
-    if rejections.is_empty() {
+    if caveats.is_empty() {
         return Err(unknown_message_error());
     }
     Err(Error::not_found(format!(
-        "no message with this key was found. {} See docs/uuidv7.md",
-        rejections.join(" ")
+        "no message with this key was found. {}",
+        caveats.join(". ")
     )))
 }
 
@@ -95,7 +119,7 @@ fn explain_rejection(inbox: &Inbox, values: &[String]) -> Option<String> {
     let id_column = inbox.parent.range_column.as_ref()?;
     let mut pairs = inbox.key.columns.iter().zip(values);
     let (_, id) = pairs.find(|(column, _)| column.name == *id_column)?;
-    let generated_at = time_of_uuid(id.parse().ok()?)?;
+    let generated_at = time_of_uuid(id.trim().parse().ok()?)?;
 
     // A default partition has no bounds to compare, but its constraints may reject the id.
     let verb = if inbox.parent.default_partition().is_some() {
@@ -106,7 +130,7 @@ fn explain_rejection(inbox: &Inbox, values: &[String]) -> Option<String> {
     (!inbox.accepts_messages(generated_at)).then(|| {
         format!(
             "Its insert into {} {verb} fail, because there is no partition for the time in its \
-             id, {}.",
+             id, {}. See docs/uuidv7.md",
             inbox.name(),
             format::timestamp(generated_at)
         )
@@ -118,12 +142,19 @@ fn explain_rejection(inbox: &Inbox, values: &[String]) -> Option<String> {
 fn explain_mismatch(inbox: &Inbox, values: &[String]) -> String {
     let columns = &inbox.key.columns;
     let mut pairs = columns.iter().zip(values);
-    let no_uuid = pairs.find(|(column, value)| column.is_uuid() && Uuid::parse_str(value).is_err());
+    let no_uuid =
+        pairs.find(|(column, value)| column.is_uuid() && Uuid::parse_str(value.trim()).is_err());
 
     let reason = if columns.len() != values.len() {
         format!("it needs {}", format::count(columns.len(), "value"))
     } else if let Some((column, _)) = no_uuid {
-        format!("the value for {} is not a UUID", column.name)
+        let hash = match inbox.partition_by {
+            PartitionBy::InboxDay => {
+                " (its hash, which the Rust library stores, was not found either)"
+            }
+            PartitionBy::MessageId => "",
+        };
+        format!("the value for {} is not a UUID{hash}", column.name)
     } else {
         let types: Vec<_> = columns.iter().map(|column| &column.declared_type).collect();
         format!("a value does not fit its type {}", format::tuple(&types))
@@ -136,18 +167,59 @@ fn explain_mismatch(inbox: &Inbox, values: &[String]) -> String {
 }
 
 enum Search {
-    Found(Message),
+    Found(Vec<String>, Message),
     NotFound,
     /// The number or the types of the values do not fit the inbox's key.
     KeyMismatch,
 }
 
+/// Tries these forms of the key, in this order. They differ only in columns of the type `uuid`.
+///
+/// 1. The key as it was given.
+/// 2. The key as the library stores it, except in a UUIDv7 inbox. That this hash is missing does
+///    not make the key valid, because it may be a truncated UUID.
+/// 3. The key without the white space that a pasted UUID can have around it.
 async fn search_inbox(session: &mut Session, inbox: &Inbox, key: &[String]) -> Result<Search> {
     if inbox.key.columns.len() != key.len() {
         return Ok(Search::KeyMismatch);
     }
+    let as_given = search_key(session, inbox, key).await?;
+    if matches!(as_given, Search::Found(..)) {
+        return Ok(as_given);
+    }
+
+    let hashed = convert_non_uuids(inbox, key, |id| MessageId::uuid_of(id).to_string());
+    if inbox.partition_by == PartitionBy::InboxDay
+        && hashed != key
+        && let Search::Found(key, mut message) = search_key(session, inbox, &hashed).await?
+    {
+        message.note = Some(FOUND_BY_HASH.into());
+        return Ok(Search::Found(key, message));
+    }
+
+    let trimmed = convert_non_uuids(inbox, key, |id| id.trim().into());
+    if trimmed == key {
+        return Ok(as_given);
+    }
+    search_key(session, inbox, &trimmed).await
+}
+
+/// Converts each value that is meant for a column of the type `uuid`, and is not a plain UUID.
+fn convert_non_uuids(inbox: &Inbox, key: &[String], convert: fn(&str) -> String) -> Vec<String> {
+    zip(&inbox.key.columns, key)
+        .map(|(column, value)| {
+            if column.is_uuid() && value.parse::<Hyphenated>().is_err() {
+                convert(value)
+            } else {
+                value.clone()
+            }
+        })
+        .collect()
+}
+
+async fn search_key(session: &mut Session, inbox: &Inbox, key: &[String]) -> Result<Search> {
     match messages::find(session, inbox, key).await {
-        Ok(Some(message)) => Ok(Search::Found(message)),
+        Ok(Some(message)) => Ok(Search::Found(key.to_vec(), message)),
         Ok(None) => Ok(Search::NotFound),
         // The server could not convert a value to the type of its key column.
         Err(error) if error.kind == ErrorKind::InvalidData => Ok(Search::KeyMismatch),

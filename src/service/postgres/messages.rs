@@ -27,6 +27,8 @@ pub(crate) struct Message {
     /// left out.
     #[schema(value_type = std::collections::BTreeMap<String, Value>)]
     pub(crate) row: Map<String, Value>,
+    /// Says so if the message was found under the hash of the given id. Otherwise `null`.
+    pub(crate) note: Option<String>,
 }
 
 #[derive(Debug, Deserialize)]
