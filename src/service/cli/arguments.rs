@@ -100,17 +100,19 @@ pub(super) enum Command {
   inboxd policy --inbox orders --retention 30d --reason \"longer replays\"
   inboxd policy --all --ahead 14")]
     Policy(Policy),
-    /// Show what a maintenance run would do.
+    /// Check the configuration, and show what a maintenance run would do.
     ///
     /// Pass a policy flag, such as `--retention`, to preview its effect. This command changes
-    /// nothing.
-    #[command(after_help = "Example:
-  inboxd plan --days 30 --retention 14d")]
+    /// nothing. To apply a changed configuration, restart the service.
+    #[command(after_help = "Examples:
+  inboxd plan --retention 14d
+  inboxd plan --config inboxd.toml --days 30")]
     Plan {
-        /// Also show the steps planned for the next N days.
-        #[arg(long, default_value_t = 0, value_name = "N",
+        /// Also show the steps planned for the next N days. By default, the plan reaches as far as
+        /// the removals that a change of the policy makes due.
+        #[arg(long, value_name = "N",
             value_parser = clap::value_parser!(u16).range(..=i64::from(MAX_FORECAST_DAYS)))]
-        days: u16,
+        days: Option<u16>,
 
         #[command(flatten)]
         table: Table,

@@ -50,6 +50,12 @@ async fn serve(arguments: &Arguments, options: &Serve, stop: &CancellationToken)
 /// Executes a command that ends by itself, prints its result, and returns its exit code.
 async fn execute_once(arguments: &Arguments, stop: &CancellationToken) -> Result<u8> {
     let config = load_config_and_start_log(arguments)?;
+    if matches!(arguments.command, Command::Plan { .. }) {
+        // These are only warnings, because the service may run on another host, or as another user.
+        for error in server::configuration_errors(&config) {
+            tracing::warn!("`inboxd serve` would refuse to start: {error:#}");
+        }
+    }
     let Some(output) = execute_on_all(arguments, database_contexts(&config, stop)?).await? else {
         return Ok(exit_code::INTERRUPTED);
     };

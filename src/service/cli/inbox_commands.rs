@@ -22,8 +22,10 @@ use crate::service::{
     health::{
         Snapshot,
         check::{self, Checker},
+        defect_problem,
     },
     inbox::{Day, Identifier},
+    inspect::UnusableTable,
     postgres::{RunRecord, Session, Store, messages::Message, waits::WaitLog},
     run::{self, Context, FinishedRun},
 };
@@ -134,9 +136,19 @@ async fn check_and_record(context: &Context, session: Session) -> Snapshot {
     snapshot
 }
 
-async fn show_plan(context: &Context, days: u16) -> Result<Output> {
-    let steps = preview::preview(context, days).await?;
-    Output::new(&steps, texts::plan(&steps))
+/// Fails if the configuration names a table that is not an inbox.
+async fn show_plan(context: &Context, days: Option<u16>) -> Result<Output> {
+    let plan = preview::preview(context, days).await?;
+    let inboxd = run::command::Command::for_database(&context.database);
+    for UnusableTable { name, defect } in &plan.unusable_tables {
+        let remedy = defect_problem(defect, name, &inboxd)
+            .remedy
+            .unwrap_or_default();
+        let is_configured = context.scope.named_tables().contains(name);
+        ensure!(!is_configured, "{name}: {defect}. {remedy}");
+        tracing::warn!("no maintenance is planned for {name}: {defect}");
+    }
+    Output::new(&plan.steps, texts::plan(&plan))
 }
 
 async fn show_status(context: &Context) -> Result<Output> {

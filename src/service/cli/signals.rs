@@ -55,7 +55,10 @@ impl Signals {
                 _ = self.interrupt.recv() => return,
                 _ = self.terminate.recv() => return,
                 // Neither a closed terminal nor a log rotation may stop the service.
-                _ = self.hangup.recv() => {}
+                _ = self.hangup.recv() => tracing::info!(
+                    "SIGHUP is ignored. To apply a changed configuration, check it with \
+                     `inboxd plan`, and restart the service"
+                ),
             }
         }
     }

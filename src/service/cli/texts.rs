@@ -10,7 +10,11 @@ use crate::clock;
 use crate::service::{
     adopt::WAY_BACK,
     commands::{
-        hold::Hold, init::Setup, policy::InboxPolicy, preview::PlannedStep, unmanage::Unmanaged,
+        hold::Hold,
+        init::Setup,
+        policy::InboxPolicy,
+        preview::{Plan, PlannedStep},
+        unmanage::Unmanaged,
     },
     format::{self, date, list, rounded, time},
     health::{InboxView, Problem, Snapshot, Status},
@@ -66,8 +70,8 @@ pub(super) fn next_steps(inboxes: &[InboxView], context: &Context) -> String {
     if let Some(inbox) = inboxes.iter().find(lacks_roles) {
         let policy = inboxd.with("policy").with_inbox(&inbox.name);
         text += &format!(
-            "If your consumers have their own role, name it with {}. Otherwise, inboxd cannot \
-             report that the role has lost its privileges.\n",
+            "If your consumers have their own role, run {}. This grants the role access to the \
+             inbox, and lets inboxd report if that access is lost.\n",
             policy.with("--consumer-roles ROLE")
         );
     }
@@ -454,14 +458,20 @@ fn runway_text(runway: TimeDelta, now: DateTime<Utc>) -> String {
 }
 
 /// Formats the planned steps under a heading for each day.
-pub(super) fn plan(steps: &[PlannedStep]) -> String {
-    if steps.is_empty() {
+pub(super) fn plan(plan: &Plan) -> String {
+    if plan.steps.is_empty() {
         return "Nothing to do.".into();
     }
     let is_same_day =
         |a: &PlannedStep, b: &PlannedStep| Day::containing(a.at) == Day::containing(b.at);
     let mut text = String::new();
-    for steps_of_day in steps.chunk_by(is_same_day) {
+    if let Some(pause) = &plan.paused {
+        text += &format!(
+            "Maintenance is paused until {}. This is what would happen if you resumed it now.\n",
+            time(pause.until, clock::now())
+        );
+    }
+    for steps_of_day in plan.steps.chunk_by(is_same_day) {
         text += &format!("{}\n", date(steps_of_day[0].at, clock::now()));
         text.extend(steps_of_day.iter().map(planned_step_lines));
     }

@@ -15,7 +15,7 @@ const DATABASE_TIP: &str =
     "name the database with DATABASE_URL=postgres://user:password@host:port/database";
 
 /// Commands and flags that inboxd does not have, and what to write instead.
-const GUESSES: [(&[&str], &str); 11] = [
+const GUESSES: &[(&[&str], &str)] = &[
     (
         &["undo", "revert", "rollback", "unadopt"],
         "to convert an inbox back, run `inboxd adopt --undo`",
@@ -33,8 +33,44 @@ const GUESSES: [(&[&str], &str); 11] = [
         "to start the service, run `inboxd serve`",
     ),
     (
-        &["health", "check", "list", "ls"],
-        "to list the inboxes with their health status, run `inboxd status`",
+        &["health", "check", "list", "ls", "inboxes"],
+        "to list the inboxes with their health status, run `inboxd status`. To check a \
+         configuration, run `inboxd plan`",
+    ),
+    (
+        &[
+            "reload",
+            "restart",
+            "validate",
+            "config",
+            "check-config",
+            "--check",
+        ],
+        "to check a configuration, run `inboxd plan`. To apply it, restart the service. \
+         `inboxd policy` shows the settings that are stored in the database",
+    ),
+    (
+        &["schedule", "cron", "runs", "--schedule", "--cron"],
+        "set the schedule with INBOXD_SCHEDULE__CRON='0 3 * * *', and restart the service. \
+         `inboxd status` shows the last run, and the web UI also shows the next one",
+    ),
+    (
+        &["retention", "drop", "prune", "purge", "cleanup"],
+        "`inboxd policy --retention 7d` sets when partitions expire, and `inboxd run` removes \
+         those that are due",
+    ),
+    (
+        &["find", "lookup", "search"],
+        "to see whether a message was processed, run `inboxd message KEY`",
+    ),
+    (
+        &["--dry-run"],
+        "to preview a maintenance run or a change of the policy, run `inboxd plan`. Only init and \
+         adopt have --dry-run",
+    ),
+    (
+        &["token", "--token", "--admin-token"],
+        "set a token for the HTTP API with INBOXD_ADMIN_TOKEN or INBOXD_READ_TOKEN",
     ),
     (&["log", "logs"], "to list events, run `inboxd history`"),
     (

@@ -1,18 +1,28 @@
 //! `inboxd plan`: shows the steps that future maintenance runs will take. It changes nothing.
 
-use chrono::{DateTime, Utc};
+use chrono::{DateTime, TimeDelta, Utc};
 use serde::Serialize;
 use tokio_util::sync::CancellationToken;
 use utoipa::ToSchema;
 
 use crate::service::{
     error::{Error, Result},
-    inbox::{Day, Inbox, QualifiedName},
+    inbox::{Day, Inbox, QualifiedName, Safeguards},
     inspect::UnusableTable,
-    plan::{self, Action, Phase, Step},
-    postgres::{Session, change_policy, ddl::keep_while},
+    plan::{self, Action, MAX_FORECAST_DAYS, Phase, Step, removal_at},
+    postgres::{Pause, Session, catalog, change_policy, ddl::keep_while},
     run::{Context, Observation, apply_settings},
 };
+
+/// The steps that upcoming maintenance runs will take.
+#[derive(Serialize, ToSchema)]
+pub(crate) struct Plan {
+    pub(crate) steps: Vec<PlannedStep>,
+    /// The current maintenance pause, or `null`. The steps are dated as if it ended now.
+    pub(crate) paused: Option<Pause>,
+    #[serde(skip)]
+    pub(crate) unusable_tables: Vec<UnusableTable>,
+}
 
 #[derive(Debug, Serialize, ToSchema)]
 pub(crate) struct PlannedStep {
@@ -46,14 +56,13 @@ impl PlannedStep {
     }
 }
 
-/// Returns the steps of a run now, and of the runs in the next `days` days.
-pub(crate) async fn preview(context: &Context, days: u16) -> Result<Vec<PlannedStep>> {
+/// Returns the steps of a run now, and of the runs in the next `days` days. Without `days`, it
+/// looks far enough ahead for the removals that a change of the policy makes due.
+pub(crate) async fn preview(context: &Context, days: Option<u16>) -> Result<Plan> {
     let mut session = context.database.connect().await?;
     let mut observation = context.observe(&mut session).await?;
-    preview_settings(&mut observation, context);
-    for UnusableTable { name, defect } in &observation.unusable_tables {
-        tracing::warn!("no maintenance is planned for {name}: {defect}");
-    }
+    let days_for_removals = preview_settings(&mut session, &mut observation, context).await;
+    let days = days.unwrap_or(days_for_removals);
 
     let kept = kept_partitions(&mut session, &observation).await?;
     // A long forecast is CPU-bound, and must not block the async threads that run maintenance.
@@ -61,14 +70,25 @@ pub(crate) async fn preview(context: &Context, days: u16) -> Result<Vec<PlannedS
     // could keep any number of threads busy.
     let abandoned = CancellationToken::new();
     let _cancel_on_drop = abandoned.clone().drop_guard();
-    tokio::task::spawn_blocking(move || forecast_all(&observation, days, &kept, &abandoned))
-        .await
-        .map_err(Error::bug)
+    tokio::task::spawn_blocking(move || Plan {
+        steps: forecast_all(&observation, days, &kept, &abandoned),
+        paused: observation.pause,
+        unusable_tables: observation.unusable_tables,
+    })
+    .await
+    .map_err(Error::bug)
 }
 
 /// Applies the settings that the next run of this process would store, in memory only. A service
 /// stores them only once. As in a run, a setting that is fixed for an inbox is logged and ignored.
-fn preview_settings(observation: &mut Observation, context: &Context) {
+///
+/// Returns the number of days within which runs remove what has expired under a changed policy.
+async fn preview_settings(
+    session: &mut Session,
+    observation: &mut Observation,
+    context: &Context,
+) -> u16 {
+    let mut days = 0;
     for inbox in &mut observation.inboxes {
         if !apply_settings::is_pending(context, inbox) {
             continue;
@@ -77,10 +97,36 @@ fn preview_settings(observation: &mut Observation, context: &Context) {
         if let Err(error) = change_policy::check_fixed_settings(inbox, &settings) {
             tracing::warn!("a setting is ignored: {error}");
         }
+        let roles = settings.roles().unwrap_or_default();
+        if let Err(error) = catalog::require_roles(session, &roles).await {
+            tracing::warn!(
+                "the settings for {} cannot be stored: {error}",
+                inbox.name()
+            );
+        }
+
+        let before = Safeguards::of_policy(inbox.policy());
         *inbox = change_policy::preview(inbox, &settings, observation.now);
+        if Safeguards::of_policy(inbox.policy()) != before {
+            days = days.max(days_to_remove_expired(inbox, observation.now));
+        }
     }
     // A new retention changes which partitions are due for removal.
     observation.advance_removed_until();
+    days
+}
+
+fn days_to_remove_expired(inbox: &Inbox, now: DateTime<Utc>) -> u16 {
+    let rules = inbox.removal_rules();
+    let last_removal = inbox
+        .partitions
+        .iter()
+        .filter(|partition| rules.has_expired(partition, now))
+        .filter_map(|partition| removal_at(partition, rules, now))
+        .fold(now, Ord::max);
+    (0..MAX_FORECAST_DAYS)
+        .find(|days| last_removal <= now + TimeDelta::days((*days).into()))
+        .unwrap_or(MAX_FORECAST_DAYS)
 }
 
 /// The expired partitions that `keep_while` keeps at present.
@@ -90,6 +136,11 @@ async fn kept_partitions(
 ) -> Result<Vec<QualifiedName>> {
     let mut kept = Vec::new();
     for inbox in &observation.inboxes {
+        // Only the stored condition can be evaluated, and it says nothing about a new one.
+        let stored = inbox.parent.stored_policy();
+        if stored.is_some_and(|stored| stored.policy.keep_while != inbox.policy().keep_while) {
+            continue;
+        }
         for partition in inbox.attached() {
             let is_expired = inbox
                 .removal_rules()

@@ -125,7 +125,7 @@ impl Default for Http {
 }
 
 impl Http {
-    /// Loads the HTTP tokens. Only `inboxd serve` does, so other commands work without the secrets.
+    /// Loads the HTTP tokens. Only `inboxd serve` needs them, so the configuration loads without.
     ///
     /// # Errors
     /// Fails if a token cannot be read now, or is too short.

@@ -28,5 +28,6 @@ pub(crate) use self::{
     inbox_view::{InboxView, Measure, NO_COUNTS},
     partition_view::{PartitionState, PartitionView},
     problem::{Problem, ProblemKind, Status},
+    remedies::defect_problem,
     snapshot::Snapshot,
 };

@@ -18,7 +18,7 @@ const IN_CONSUMER: &str = "Any logic that you still need belongs in the consumer
 const USE_NEWEST: &str = "Use the newest version of inboxd that has been used with this database.";
 
 /// Returns the problem that reports a defect. Its remedy has the SQL first, and then the advice.
-pub(super) fn defect_problem(defect: &Defect, inbox: &QualifiedName, inboxd: &Command) -> Problem {
+pub(crate) fn defect_problem(defect: &Defect, inbox: &QualifiedName, inboxd: &Command) -> Problem {
     let (severity, kind) = severity_and_kind(defect);
     let problem = Problem::new(kind, severity, defect).detail(consequence(defect));
 

@@ -301,9 +301,10 @@ fn no_inbox_problem(observation: &Observation, inboxd: &Command) -> Option<Probl
     }
 
     let remedy = format!(
-        "Create an inbox with {}, or convert an existing table with {}.",
-        inboxd.with("init"),
-        inboxd.with("adopt")
+        "To manage an existing table, such as a former inbox, begin with {}, and add \
+         `--inbox TABLE` unless it is public.inbox. To create a new table, run {}.",
+        inboxd.with("adopt --dry-run"),
+        inboxd.with("init --inbox NEW_TABLE")
     );
     Some(Problem::warning(ProblemKind::NoInbox, "This database has no inbox").remedy(remedy))
 }

@@ -43,7 +43,7 @@ pub(crate) struct Settings {
     #[arg(long, value_name = "ACTION")]
     pub(crate) on_expiry: Option<OnExpiry>,
 
-    /// The database roles that may insert into the inbox, separated by commas.
+    /// The database roles that are granted access to the inbox, separated by commas.
     #[arg(long, value_name = "ROLES", value_delimiter = ',')]
     #[serde(default, deserialize_with = "parse::names")]
     pub(crate) consumer_roles: Option<Vec<String>>,

@@ -15,4 +15,8 @@ mod web_ui;
 mod webhook;
 mod webhook_receiver;
 
-pub(crate) use self::{http::LocalAccess, serve::serve, set_up::InitMode};
+pub(crate) use self::{
+    http::LocalAccess,
+    serve::{configuration_errors, serve},
+    set_up::InitMode,
+};

@@ -1,6 +1,9 @@
 //! Starts the tasks of `inboxd serve`, and shuts all of them down together.
 
-use std::{net::SocketAddr, time::Duration};
+use std::{
+    net::{SocketAddr, UdpSocket},
+    time::Duration,
+};
 
 use anyhow::Context as _;
 use tokio::{net::TcpListener, task::JoinSet, time::timeout};
@@ -68,6 +71,20 @@ pub(crate) async fn serve(
     tasks.spawn(http::listen(listener, router, stop.clone()));
 
     supervise(tasks, &stop).await
+}
+
+/// Returns what would keep [`serve`] from starting. The port is not tried, because the running
+/// service usually has it.
+pub(crate) fn configuration_errors(config: &Config) -> Vec<anyhow::Error> {
+    let tokens = config.http.load_tokens(&config.variables);
+    let webhook = config.webhook.url.clone().map(Receiver::new).transpose();
+    let address = UdpSocket::bind((config.http.listen.ip(), 0));
+    let errors = [
+        tokens.err(),
+        webhook.context("webhook.url").err(),
+        address.context("http.listen").err(),
+    ];
+    errors.into_iter().flatten().collect()
 }
 
 async fn bind(address: SocketAddr) -> anyhow::Result<TcpListener> {

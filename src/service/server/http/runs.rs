@@ -19,7 +19,7 @@ use crate::service::{
     commands::{
         history,
         pause::{self, Paused},
-        preview::{self, PlannedStep},
+        preview::{self, Plan},
         repair,
     },
     inbox::QualifiedName,
@@ -29,12 +29,6 @@ use crate::service::{
 };
 
 const EVENTS_PER_PAGE: u8 = 100;
-
-/// The steps that upcoming maintenance runs will take.
-#[derive(Serialize, ToSchema)]
-pub(super) struct Plan {
-    steps: Vec<PlannedStep>,
-}
 
 #[derive(Deserialize, IntoParams)]
 #[into_params(parameter_in = Query)]
@@ -56,10 +50,10 @@ pub(super) async fn plan(
         )));
     }
 
-    let steps = database
-        .execute(preview::preview(&database.context, days))
+    let plan = database
+        .execute(preview::preview(&database.context, Some(days)))
         .await?;
-    Ok(Json(Plan { steps }))
+    Ok(Json(plan))
 }
 
 /// Lists the last 50 maintenance runs that had something to do, newest first.
