@@ -6,6 +6,7 @@
 use std::{collections::HashMap, time::Duration};
 
 use serde_json::Value;
+use uuid::Uuid;
 
 use super::{
     InboxView, Problem, ProblemKind, Snapshot, Status,
@@ -17,7 +18,7 @@ use super::{
 use crate::clock;
 use crate::service::{
     error::{Error, ErrorKind, Result},
-    inbox::{Parent, QualifiedName, Scope},
+    inbox::{Parent, QualifiedName, Scope, Settings},
     postgres::{
         OpenProblem, RunRecord, Session, Store,
         catalog::{
@@ -48,6 +49,8 @@ pub(crate) struct Checked {
     pub(crate) snapshot: Snapshot,
     pub(crate) observation: Observation,
     pub(crate) open_problems: Vec<OpenProblem>,
+    /// The settings that this process had stored before the check began.
+    pub(crate) applied_settings: HashMap<Uuid, Settings>,
 }
 
 struct Cache {
@@ -117,6 +120,8 @@ impl Checker {
     /// Runs one health check. A failed test insert becomes a problem in the snapshot. An error
     /// means that the database could not be read.
     pub(crate) async fn check(&mut self, context: &Context) -> Result<Checked> {
+        // This comes first, because a run may store the settings after the policy has been read.
+        let applied_settings = context.applied_settings();
         let mut store = match Store::open(&mut self.session).await {
             Ok(store) => store,
             Err(error) => return Err(self.recognise_new_database(error).await),
@@ -129,7 +134,7 @@ impl Checker {
         let event_id = events.first().map(|event| event.id);
         let observation = self.observe(context, run_id, event_id).await?;
         let mut evidence = self
-            .gather_evidence(observation, last_run, &open_problems)
+            .gather_evidence(observation, last_run, applied_settings, &open_problems)
             .await?;
 
         let inboxd = Command::for_database(&context.database);
@@ -155,6 +160,7 @@ impl Checker {
             snapshot,
             observation,
             open_problems,
+            applied_settings: evidence.applied_settings,
         })
     }
 
@@ -238,6 +244,7 @@ impl Checker {
         &mut self,
         observation: Observation,
         last_run: Option<RunRecord>,
+        applied_settings: HashMap<Uuid, Settings>,
         open_problems: &[OpenProblem],
     ) -> Result<Evidence> {
         // A restart or an outage loses the durations of blockages. A glance then keeps an
@@ -262,6 +269,7 @@ impl Checker {
             failed_inserts: HashMap::new(),
             blockages,
             last_run,
+            applied_settings,
             shortage: connections::shortage_problem(&connection_counts, open_problems),
         })
     }

@@ -3,20 +3,30 @@
 
 use std::iter::zip;
 
-use chrono::{DateTime, Utc};
+use chrono::{DateTime, TimeDelta, Utc};
 
 use super::{Problem, ProblemKind};
 use crate::service::{
     format,
-    inbox::{Day, Inbox, Partition, Policy, Safeguards},
+    inbox::{Day, Inbox, Partition, Policy, Safeguards, Settings},
     plan::removal_at,
     run::command::Command,
 };
 
-pub(super) fn problems(inbox: &Inbox, now: DateTime<Utc>, inboxd: &Command) -> Vec<Problem> {
+/// For this long after a change of the policy, replicas with the old settings may still be running.
+const TIME_FOR_DEPLOYMENT: TimeDelta = TimeDelta::minutes(5);
+
+/// `applied` has the settings that this process has stored in the inbox's policy, if any.
+pub(super) fn problems(
+    inbox: &Inbox,
+    applied: Option<&Settings>,
+    now: DateTime<Utc>,
+    inboxd: &Command,
+) -> Vec<Problem> {
     let problems = [
         unknown_retention_problem(inbox, inboxd),
-        stricter_configuration_problem(inbox, inboxd),
+        stricter_configuration_problem(inbox, inboxd)
+            .or_else(|| laxer_configuration_problem(inbox, applied?, now, inboxd)),
         loosened_policy_problem(inbox, now, inboxd),
     ];
     problems.into_iter().flatten().collect()
@@ -78,6 +88,35 @@ fn stricter_configuration_problem(inbox: &Inbox, inboxd: &Command) -> Option<Pro
          environment variable, and restart inboxd.",
         policy_command(inbox, &more, inboxd)
     )))
+}
+
+/// Warns if the next start of this process would overwrite the policy with one that keeps less.
+fn laxer_configuration_problem(
+    inbox: &Inbox,
+    applied: &Settings,
+    now: DateTime<Utc>,
+    inboxd: &Command,
+) -> Option<Problem> {
+    let after_restart = applied.apply_to(inbox.policy());
+    let at_risk = Safeguards::of_policy(inbox.policy()).beyond(&after_restart);
+    let is_recent = |at: DateTime<Utc>| (now - at).abs() < TIME_FOR_DEPLOYMENT;
+    if at_risk.is_empty() || inbox.stored.changed_at.is_some_and(is_recent) {
+        return None;
+    }
+
+    let summary = "a restart would make the stored policy keep less data";
+    let problem = Problem::warning(ProblemKind::PolicyMismatch, summary)
+        .detail(format!(
+            "At its next start, this service will store the settings of its configuration: {}.",
+            after_restart.differences_from(inbox.policy())?
+        ))
+        .remedy(format!(
+            "If the stored policy is correct, change or remove these settings in the configuration \
+             file or the environment variables, and then restart inboxd. If the configuration is \
+             correct, store its values with {}.",
+            inboxd.with("policy").with_inbox(inbox.name())
+        ));
+    Some(problem)
 }
 
 /// Warns that a change of the policy lets more data go, until a partition that it affects is gone.

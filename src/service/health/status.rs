@@ -2,6 +2,8 @@
 
 use std::{cmp::Reverse, collections::HashMap};
 
+use uuid::Uuid;
+
 use super::{
     Problem, ProblemKind, Status, doubled, due_steps::DueSteps, lock_table, lost_partitions,
     overdue, remedies, retention, test_inserts::Failure,
@@ -9,7 +11,7 @@ use super::{
 use crate::service::{
     error::{Error, ErrorKind},
     format,
-    inbox::{Defect, Inbox, QualifiedName},
+    inbox::{Defect, Inbox, QualifiedName, Settings},
     inspect::{UnusableTable, risky_publications, wider_indexes},
     plan::Phase,
     postgres::{RunRecord, catalog::statistics::StatisticsByTable},
@@ -25,6 +27,8 @@ pub(super) struct Evidence {
     /// The problem of each blocked inbox, by its oid.
     pub(super) blockages: HashMap<u32, Problem>,
     pub(super) last_run: Option<RunRecord>,
+    /// The settings that this process has stored, and will store again at its next start.
+    pub(super) applied_settings: HashMap<Uuid, Settings>,
     /// The warning that the server is short of connections.
     pub(super) shortage: Option<Problem>,
 }
@@ -44,7 +48,8 @@ pub(super) struct Evidence {
 /// 1. A future partition is missing, or is not open for inserts.
 /// 2. The last run failed, or one of its steps failed and is still due.
 /// 3. The retention is unknown or too long for the lock table. Or the stored policy keeps less than
-///    the configuration, or less than it did before a recent change.
+///    the configuration, or less than it did before a recent change. Or a restart of the service
+///    would make it keep less.
 /// 4. The clocks of database and host differ, or the database has no inbox.
 /// 5. The table has a defect, or redeliveries of some stored messages violate a constraint, but
 ///    each message is still processed once.
@@ -145,7 +150,8 @@ fn problems_of_inbox(inbox: &Inbox, evidence: &Evidence, inboxd: &Command) -> Ve
         problems.push(remedies::unfinished_undo_problem(inbox, inboxd));
     }
     problems.extend(lock_table::shortage_problem(inbox, &observation.server));
-    problems.extend(retention::problems(inbox, observation.now, inboxd));
+    let applied = evidence.applied_settings.get(&inbox.stored.id);
+    problems.extend(retention::problems(inbox, applied, observation.now, inboxd));
     problems
 }
 

@@ -11,7 +11,7 @@ use super::{
 use crate::service::{
     error::{Error, ErrorKind},
     fixtures::{self, Facts, at, cases, unchanged},
-    inbox::{Day, Defect, Inbox, Partition, Policy, Stage},
+    inbox::{Day, Defect, Inbox, OnExpiry, Partition, Policy, Settings, Stage},
     plan::plan,
     postgres::{RunRecord, StepRecord, catalog::statistics::Statistics, store::runs::StepOutcome},
     run::command::Command,
@@ -319,5 +319,31 @@ fn an_inbox_is_failing_once_its_last_open_partition_has_ended_unless_an_undo_has
         facts.table.partition_relations.extend((25..=27).map(fixtures::partition))
             => Status::Failing;
         facts.change_guard(|state| state.is_pinned = true) => Status::Warning;
+    }
+}
+
+#[test]
+fn applied_settings_that_keep_less_than_the_policy_are_a_warning_five_minutes_after_its_change() {
+    let warns = |applied: &Settings, minutes| {
+        let mut evidence = evidence_of(1, |inbox| {
+            inbox.stored.policy.keep_while = Some("open".into());
+            inbox.stored.policy.on_expiry = OnExpiry::Keep;
+            inbox.stored.changed_at = Some(at(22, 12) - TimeDelta::minutes(minutes));
+        });
+        let id = evidence.observation.inboxes[0].stored.id;
+        evidence.applied_settings.insert(id, applied.clone());
+        judge(&evidence)
+            .iter()
+            .any(|problem| problem.kind == ProblemKind::PolicyMismatch)
+    };
+    cases! {
+        given applied = Settings::default();
+        check [warns(&applied, 4), warns(&applied, 5)];
+
+        applied.retention = Some(6 * fixtures::DAY) => [false, true];
+        applied.keep_while = Some(String::new()) => [false, true];
+        applied.on_expiry = Some(OnExpiry::Drop) => [false, true];
+        applied.retention = Some(7 * fixtures::DAY) => [false, false];
+        applied.ahead = Some(1) => [false, false];
     }
 }

@@ -14,10 +14,16 @@ use crate::service::{
 
 /// Whether this process has settings for the inbox that it has not applied yet.
 pub(crate) fn is_pending(context: &Context, inbox: &Inbox) -> bool {
+    has_settings(context, inbox)
+        && !context
+            .memory()
+            .applied_settings
+            .contains_key(&inbox.stored.id)
+}
+
+pub(crate) fn has_settings(context: &Context, inbox: &Inbox) -> bool {
     // A policy that cannot be read is left alone, and removes nothing.
-    !inbox.parent.has_unreadable_policy()
-        && !context.scope.settings_for(inbox.name()).is_empty()
-        && !context.memory().configured.contains(&inbox.stored.id)
+    !inbox.parent.has_unreadable_policy() && !context.scope.settings_for(inbox.name()).is_empty()
 }
 
 /// Applies the pending settings, and returns a record of each change and of each failure.
@@ -53,7 +59,10 @@ async fn apply_to_inbox(
 
     match change_policy::change(session, inbox, &settings, &context.audit).await {
         Ok(description) => {
-            context.memory().configured.insert(inbox.stored.id);
+            context
+                .memory()
+                .applied_settings
+                .insert(inbox.stored.id, settings);
             Ok(description.map(|reason| policy_step_record(inbox, &reason, StepOutcome::Done)))
         }
         Err(error) if error.kind == ErrorKind::Unreachable => Err(error),

@@ -13,7 +13,7 @@ use uuid::Uuid;
 use super::{Metadata, Observation, standbys};
 use crate::service::{
     error::Result,
-    inbox::{Inbox, QualifiedName, Scope},
+    inbox::{Inbox, QualifiedName, Scope, Settings},
     postgres::{Audit, Database, Event, EventKind, Session, Sql, catalog, store},
 };
 
@@ -37,8 +37,8 @@ pub(crate) struct Context {
 /// State that this process keeps in memory only, by inbox id.
 #[derive(Default)]
 pub(super) struct Memory {
-    /// The inboxes whose stored policy this process has already updated with its own settings.
-    pub(super) configured: HashSet<Uuid>,
+    /// The settings with which this process has already updated each inbox's stored policy.
+    pub(super) applied_settings: HashMap<Uuid, Settings>,
     /// When each inbox was last seen to refuse all duplicates. The service checks every few
     /// seconds, so this is more recent than the time that the last run stored.
     pub(super) unique_at: HashMap<Uuid, DateTime<Utc>>,
@@ -96,6 +96,11 @@ impl Context {
                 memory.uncounted.insert(inbox.stored.id);
             }
         }
+    }
+
+    /// The settings that this process has stored so far, by the id of their inbox.
+    pub(crate) fn applied_settings(&self) -> HashMap<Uuid, Settings> {
+        self.memory().applied_settings.clone()
     }
 
     /// Whether the inbox was seen to have a gap, and no run has stored yet that a count is due.

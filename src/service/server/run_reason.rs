@@ -35,7 +35,9 @@ pub(super) fn from_inboxes(context: &Context, checked: &Checked) -> Vec<RunReaso
     let mut reasons = urgent_steps(checked);
     reasons.extend(unrecorded_gaps(checked));
     for inbox in &checked.observation.inboxes {
-        if apply_settings::is_pending(context, inbox) {
+        if apply_settings::has_settings(context, inbox)
+            && !checked.applied_settings.contains_key(&inbox.stored.id)
+        {
             reasons.push(RunReason::PendingSettings(inbox.name().clone()));
         }
     }
