@@ -6,8 +6,9 @@ use clap::{Args, Parser, Subcommand};
 
 use crate::service::{
     adopt::MAX_WATCH_LENGTH,
+    commands::partitions::DayOrTable,
     duration,
-    inbox::{Day, Identifier, QualifiedName, Settings},
+    inbox::{Identifier, QualifiedName, Settings},
     plan::MAX_FORECAST_DAYS,
 };
 
@@ -127,6 +128,15 @@ pub(super) enum Command {
     /// settings are invalid.
     Status {
         /// Show only this inbox, and the problems that concern the whole database.
+        #[arg(long, value_name = "TABLE")]
+        inbox: Option<QualifiedName>,
+    },
+    /// List the partitions of each inbox.
+    ///
+    /// The numbers of rows are estimates. A partition is removed by the first scheduled maintenance
+    /// run after its removal is due.
+    Partitions {
+        /// List only the partitions of this inbox.
         #[arg(long, value_name = "TABLE")]
         inbox: Option<QualifiedName>,
     },
@@ -393,9 +403,9 @@ pub(super) struct Choice {
 
 #[derive(Args)]
 pub(super) struct OnDay {
-    /// The day of the partition, in UTC.
+    /// The day of the partition in UTC, or the name of its table.
     #[arg(value_name = "YYYY-MM-DD")]
-    pub(super) day: Day,
+    pub(super) partition: DayOrTable,
 
     #[command(flatten)]
     choice: Choice,
@@ -403,10 +413,10 @@ pub(super) struct OnDay {
 
 #[derive(Args)]
 pub(super) struct Acknowledge {
-    /// The days, in UTC, whose messages have been lost.
+    /// The days, in UTC, whose messages have been lost, or the names of their partitions.
     #[arg(value_name = "YYYY-MM-DD")]
     #[arg(required_unless_present = "warning", conflicts_with = "warning")]
-    pub(super) days: Vec<Day>,
+    pub(super) partitions: Vec<DayOrTable>,
 
     /// Confirm that the clocks are correct. A retention period that a wrong clock has dated in the
     /// future then starts now.
@@ -469,6 +479,7 @@ impl Command {
             Self::Init { dry_run: true, .. }
                 | Self::Adopt(Adopt { sql: true, .. })
                 | Self::Message { .. }
+                | Self::Partitions { .. }
         )
     }
 
@@ -495,7 +506,9 @@ impl Command {
     pub(super) fn inbox(&self) -> Option<QualifiedName> {
         match self {
             Self::Serve(_) => None,
-            Self::Status { inbox } | Self::History { inbox, .. } => inbox.clone(),
+            Self::Status { inbox } | Self::Partitions { inbox } | Self::History { inbox, .. } => {
+                inbox.clone()
+            }
             Self::Hold(OnDay { choice, .. })
             | Self::Release(OnDay { choice, .. })
             | Self::Acknowledge(Acknowledge { choice, .. })

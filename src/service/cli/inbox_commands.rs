@@ -16,7 +16,9 @@ use super::{
 use crate::clock;
 use crate::service::{
     commands::{
-        acknowledge, history, hold, init, message, pause, policy, preview, repair, unmanage,
+        acknowledge, history, hold, init, message,
+        partitions::{self, DayOrTable},
+        pause, policy, preview, repair, unmanage,
     },
     format,
     health::{
@@ -24,7 +26,7 @@ use crate::service::{
         check::{self, Checker},
         defect_problem,
     },
-    inbox::{Day, Identifier},
+    inbox::Identifier,
     inspect::UnusableTable,
     postgres::{RunRecord, Session, Store, messages::Message, waits::WaitLog},
     run::{self, Context, FinishedRun},
@@ -38,9 +40,10 @@ pub(super) async fn execute(arguments: &Arguments, context: &Context) -> Result<
         Command::Policy(options) => show_or_change_policy(context, options).await,
         Command::Plan { days, .. } => show_plan(context, *days).await,
         Command::Status { .. } => show_status(context).await,
+        Command::Partitions { .. } => show_partitions(context).await,
         Command::History { limit, .. } => show_history(context, *limit).await,
-        Command::Hold(options) => hold_day(context, options.day).await,
-        Command::Release(options) => release_day(context, options.day).await,
+        Command::Hold(options) => hold_day(context, &options.partition).await,
+        Command::Release(options) => release_day(context, &options.partition).await,
         Command::Acknowledge(options) => acknowledge(context, options).await,
         Command::Repair(_) => repair_and_run(context, arguments).await,
         Command::Pause { length } => pause(context, *length, arguments).await,
@@ -164,6 +167,11 @@ async fn show_status(context: &Context) -> Result<Output> {
     Ok(output)
 }
 
+async fn show_partitions(context: &Context) -> Result<Output> {
+    let partitions = partitions::list(context).await?;
+    Output::new(&partitions, texts::partitions(&partitions))
+}
+
 async fn show_history(context: &Context, limit: u32) -> Result<Output> {
     let before_id = None;
     let events = history::events(context, before_id, limit).await?;
@@ -179,13 +187,17 @@ async fn show_history(context: &Context, limit: u32) -> Result<Output> {
     Output::new(&events, texts::history(&events, terminal_width()))
 }
 
-async fn hold_day(context: &Context, day: Day) -> Result<Output> {
+async fn hold_day(context: &Context, partition: &DayOrTable) -> Result<Output> {
+    let context = &mut context.clone();
+    let day = partition.resolve(context).await?;
     let hold = hold::hold(context, day).await?;
     let json = json!({ "inbox": hold.inbox, "day": day, "adopted_table": hold.adopted_table });
     Output::new(&json, texts::hold(&hold, day))
 }
 
-async fn release_day(context: &Context, day: Day) -> Result<Output> {
+async fn release_day(context: &Context, partition: &DayOrTable) -> Result<Output> {
+    let context = &mut context.clone();
+    let day = partition.resolve(context).await?;
     let inbox = hold::release(context, day).await?;
     let text = format!("Released the retention hold on the partition of {inbox} for {day}.");
     Output::new(&json!({ "inbox": inbox, "day": day }), text)
@@ -228,11 +240,15 @@ async fn acknowledge(context: &Context, options: &Acknowledge) -> Result<Output>
         return Output::new(&json!({ "inbox": inbox, "index": index }), text);
     }
 
-    let days = &options.days;
-    let inbox = acknowledge::lost_partitions(context, days).await?;
+    let context = &mut context.clone();
+    let mut days = Vec::new();
+    for partition in &options.partitions {
+        days.push(partition.resolve(context).await?);
+    }
+    let inbox = acknowledge::lost_partitions(context, &days).await?;
     let text = format!(
         "Acknowledged that the messages of {} in {inbox} are lost.",
-        format::list(days)
+        format::list(&days)
     );
     Output::new(&json!({ "inbox": inbox, "days": days }), text)
 }

@@ -17,7 +17,7 @@ use crate::service::{
         unmanage::Unmanaged,
     },
     format::{self, date, list, rounded, time},
-    health::{InboxView, Problem, Snapshot, Status},
+    health::{InboxView, PartitionView, Problem, Snapshot, Status},
     inbox::{Day, Inbox, PartitionBy, QualifiedName},
     inspect,
     postgres::{
@@ -252,6 +252,14 @@ pub(super) fn status(snapshot: &Snapshot, terminal_width: Option<usize>) -> Stri
             text += &format!("{}: {progress}.\n", inbox.name);
         }
     }
+    if let Some((run, now)) = snapshot.last_run.as_ref().zip(snapshot.observed_at) {
+        text += &format!(
+            "Last maintenance run: {} ({} ago), {}.\n",
+            time(run.started_at, now),
+            format::elapsed(now - run.started_at),
+            run.outcome_text()
+        );
+    }
     health_report(snapshot, &text)
 }
 
@@ -263,15 +271,32 @@ fn status_list_item(inbox: &InboxView) -> String {
     )
 }
 
-/// Formats a table with aligned columns. Without inboxes, it has no header either.
+/// Without inboxes, the table has no header either.
 fn status_table(inboxes: &[InboxView]) -> String {
+    if inboxes.is_empty() {
+        return String::new();
+    }
+    let header = [
+        "INBOX",
+        "STATUS",
+        "KEY",
+        "RETENTION",
+        "SIZE",
+        "AHEAD",
+        "HOLDS",
+    ];
+    table(header, inboxes.iter().map(status_cells))
+}
+
+/// Formats a table with aligned columns.
+fn table<const N: usize>(header: [&str; N], rows: impl Iterator<Item = [String; N]>) -> String {
     // Writing to a vector cannot fail.
     let mut table = TabWriter::new(Vec::new());
-    if !inboxes.is_empty() {
-        let _ = writeln!(table, "INBOX\tSTATUS\tKEY\tRETENTION\tSIZE\tAHEAD\tHOLDS");
-    }
-    for inbox in inboxes {
-        let _ = writeln!(table, "{}", status_cells(inbox).join("\t"));
+    let _ = writeln!(table, "{}", header.join("\t"));
+    for cells in rows {
+        // A cell can be untrusted, like the reason for a hold.
+        let cells = cells.map(|cell| cell.replace(char::is_control, " "));
+        let _ = writeln!(table, "{}", cells.join("\t"));
     }
     let aligned = table.into_inner().unwrap_or_default();
     String::from_utf8_lossy(&aligned).into_owned()
@@ -299,6 +324,38 @@ fn status_cells(inbox: &InboxView) -> [String; 7] {
         runway,
         holds,
     ]
+}
+
+/// Formats a table of partitions for each inbox.
+pub(super) fn partitions(partitions: &[PartitionView]) -> String {
+    let header = [
+        "DAY",
+        "TABLE",
+        "STATE",
+        "ROWS",
+        "SIZE",
+        "REMOVAL DUE",
+        "HOLD",
+    ];
+    let mut text = String::new();
+    for of_inbox in partitions.chunk_by(|a, b| a.inbox == b.inbox) {
+        let table = table(header, of_inbox.iter().map(partition_cells));
+        text += &format!("{}\n{table}\n", of_inbox[0].inbox);
+    }
+    text
+}
+
+fn partition_cells(partition: &PartitionView) -> [String; 7] {
+    let cells = [
+        partition.day.map(|day| day.to_string()),
+        Some(partition.table.clone()),
+        Some(partition.state.to_string()),
+        partition.rows_estimate.map(|rows| rows.to_string()),
+        partition.bytes.map(format::bytes),
+        partition.removal_at.map(format::timestamp),
+        partition.hold.clone(),
+    ];
+    cells.map(|cell| cell.unwrap_or_else(|| "-".into()))
 }
 
 pub(super) fn policies(policies: &[InboxPolicy]) -> String {

@@ -5,6 +5,7 @@ pub(crate) mod history;
 pub(crate) mod hold;
 pub(crate) mod init;
 pub(crate) mod message;
+pub(crate) mod partitions;
 pub(crate) mod pause;
 pub(crate) mod policy;
 pub(crate) mod preview;

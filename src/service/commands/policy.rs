@@ -1,4 +1,4 @@
-//! `inboxd policy` and `PATCH /v1/inboxes/{name}/policy`: show or change the stored policy.
+//! `inboxd policy` and `/v1/inboxes/{name}/policy`: show or change the stored policy.
 
 use std::cmp::Ordering;
 
@@ -81,7 +81,7 @@ pub(crate) fn override_warning(change: &str) -> String {
     )
 }
 
-/// Returns the stored policy of each inbox in the scope.
+/// Returns the stored policy of each inbox in the scope. Fails if there is none.
 pub(crate) async fn show(context: &Context) -> Result<Vec<InboxPolicy>> {
     let mut session = context.database.connect().await?;
     let inboxes = readable_inboxes(&mut session, context).await?;

@@ -2,7 +2,7 @@
 
 use std::{fmt, time::Duration};
 
-use chrono::{DateTime, TimeDelta, Utc};
+use chrono::{DateTime, SubsecRound, TimeDelta, Utc};
 use croner::parser::{CronParser, Seconds};
 use serde::Deserialize;
 
@@ -36,6 +36,16 @@ impl Cron {
 
     pub(crate) fn next_after(&self, instant: DateTime<Utc>) -> Option<DateTime<Utc>> {
         next_occurrence(&self.cron, instant)
+    }
+
+    /// The next time of the schedule at which maintenance is not paused.
+    pub(crate) fn next_run(
+        &self,
+        now: DateTime<Utc>,
+        paused_until: Option<DateTime<Utc>>,
+    ) -> Option<DateTime<Utc>> {
+        let last_paused = paused_until.map_or(now, |until| until - TimeDelta::nanoseconds(1));
+        self.next_after(now.max(last_paused).trunc_subsecs(0))
     }
 
     /// The longest time between two runs in the coming year. If the pattern can fire twice within
@@ -139,6 +149,21 @@ fn next_occurrence(cron: &croner::Cron, after: DateTime<Utc>) -> Option<DateTime
 mod tests {
     use super::*;
     use crate::service::fixtures::*;
+
+    #[test]
+    fn the_next_run_is_the_first_time_of_the_schedule_outside_a_pause() {
+        let now = at(22, 12) + Duration::from_millis(1500);
+        for (pattern, paused_until, expected) in [
+            (DEFAULT_PATTERN, None, at(22, 12) + HOUR / 6),
+            ("0 3 * * *", None, at(23, 3)),
+            ("0 3 * * *", Some(at(20, 0)), at(23, 3)),
+            ("0 3 * * *", Some(at(24, 3)), at(24, 3)),
+            ("0 3 * * *", Some(at(24, 4)), at(25, 3)),
+        ] {
+            let cron = Cron::try_from(pattern.to_owned()).unwrap();
+            assert_eq!(cron.next_run(now, paused_until), Some(expected));
+        }
+    }
 
     #[test]
     fn the_longest_interval_of_a_schedule_includes_weekends_and_long_months() {

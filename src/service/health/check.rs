@@ -153,6 +153,8 @@ impl Checker {
             problems,
             advice: observation.advice(),
             last_run: evidence.last_run,
+            schedule: None,
+            next_run_at: None,
             paused: observation.pause.clone(),
             events,
         };

@@ -127,7 +127,11 @@ impl InboxView {
     }
 
     /// The status is left at its default. [`InboxView::all`] sets it from the problems.
-    fn new(inbox: &Inbox, statistics: &StatisticsByTable, observation: &Observation) -> Self {
+    pub(crate) fn new(
+        inbox: &Inbox,
+        statistics: &StatisticsByTable,
+        observation: &Observation,
+    ) -> Self {
         let now = observation.now;
         let policy = inbox.policy();
         let attached: Vec<PartitionView> = inbox
@@ -220,7 +224,7 @@ impl InboxView {
             if let Action::Create(target) | Action::Attach(target) = step.action
                 && inbox.lost(now).all(|lost| lost.range != target.range)
             {
-                self.partitions.push(PartitionView::missing(target));
+                self.partitions.push(PartitionView::missing(target, inbox));
             }
         }
         self.partitions.sort_by_key(|partition| partition.from);

@@ -8,7 +8,7 @@ use utoipa::ToSchema;
 use crate::clock;
 use crate::service::{
     format::date,
-    inbox::{Day, Inbox, Partition},
+    inbox::{Day, Inbox, Partition, QualifiedName},
     plan::{Target, removal_at},
     postgres::catalog::statistics::StatisticsByTable,
     run::Observation,
@@ -23,6 +23,9 @@ pub(crate) struct PartitionView {
     /// The name of the partition's table.
     pub(crate) table: String,
     pub(crate) state: PartitionState,
+    /// The inbox to which the partition belongs.
+    #[schema(value_type = String)]
+    pub(crate) inbox: QualifiedName,
     /// The start of the partition's time range, inclusive.
     pub(crate) from: Option<DateTime<Utc>>,
     /// The end of the partition's time range, exclusive.
@@ -101,6 +104,8 @@ impl PartitionView {
         } else {
             None
         };
+        let pause = observation.pause.as_ref();
+        let earliest_run = pause.map_or(observation.now, |pause| pause.until);
 
         Self {
             state: PartitionState::of(partition, inbox, observation.now),
@@ -108,19 +113,20 @@ impl PartitionView {
             dead_rows: counted.map(|table| table.dead),
             vacuums: counted.map(|table| table.vacuums),
             bytes: measured.and_then(|table| table.bytes),
-            removal_at: removal_at(partition, inbox.removal_rules(), observation.now),
+            removal_at: removal_at(partition, inbox.removal_rules(), earliest_run),
             hold: reasons_for_hold(partition),
-            // Supplies only the day, the table and the range.
-            ..Self::missing(partition.into())
+            // Supplies only the day, the names and the range.
+            ..Self::missing(partition.into(), inbox)
         }
     }
 
     /// The view of a partition that should exist. Its state is [`PartitionState::Missing`], which
     /// is the default, and it has no statistics.
-    pub(super) fn missing(target: Target) -> Self {
+    pub(super) fn missing(target: Target, inbox: &Inbox) -> Self {
         Self {
             day: target.range.day(),
             table: target.partition.to_string(),
+            inbox: inbox.name().clone(),
             from: target.range.from.instant(),
             to: target.range.to.instant(),
             ..Self::default()

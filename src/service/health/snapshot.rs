@@ -34,8 +34,13 @@ pub(crate) struct Snapshot {
     /// connected as their owner, or because they have forced row-level security.
     #[schema(value_type = Vec<String>)]
     pub(crate) untested: Vec<QualifiedName>,
-    /// The last maintenance run that has finished.
+    /// The last maintenance run that has finished, even if it had nothing to do.
     pub(crate) last_run: Option<RunRecord>,
+    /// The service's cron pattern, in UTC. `null` on the command line, which cannot know it.
+    pub(crate) schedule: Option<String>,
+    /// The time of the service's next scheduled run. During a pause, it is the first one after the
+    /// pause. `null` on the command line.
+    pub(crate) next_run_at: Option<DateTime<Utc>>,
     /// When the current maintenance pause ends, and its reason. `null` if there is no pause.
     pub(crate) paused: Option<Pause>,
     /// The latest events in the history, newest first.

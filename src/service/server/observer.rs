@@ -17,6 +17,7 @@ use super::{
     watchdog::{self, Watchdog},
     webhook::Webhook,
 };
+use crate::clock;
 use crate::service::{
     config::{Config, Cron},
     error::{Error, ErrorKind, Result},
@@ -179,6 +180,9 @@ impl Observer {
             }
             Err(error) => mark_unreadable(self.last_snapshot(), &error),
         };
+        let paused_until = snapshot.paused.as_ref().map(|pause| pause.until);
+        snapshot.schedule = Some(self.cron.to_string());
+        snapshot.next_run_at = self.cron.next_run(clock::now(), paused_until);
         self.record_changes(&mut snapshot, deadline).await;
         snapshot
     }

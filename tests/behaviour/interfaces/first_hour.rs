@@ -23,6 +23,11 @@ async fn a_guessed_command_line_is_answered_with_the_right_form() {
         ("init postgres://a:secret@b", "DATABASE_URL="),
         ("serve --retention 7d", "init, policy, plan, adopt"),
         ("acknowledge", "--publication <NAME>"),
+        ("reload", "restart the service"),
+        ("validate", "`inboxd plan`"),
+        ("config", "`inboxd plan`"),
+        ("run --dry-run", "`inboxd plan`"),
+        ("serve --cron x", "INBOXD_SCHEDULE__CRON="),
         ("statsu", "'status'"),
     ] {
         let arguments = Vec::from_iter(line.split(' '));
@@ -66,6 +71,7 @@ async fn init_and_adopt_suggest_missing_consumer_roles_and_end_with_the_next_ste
     ] {
         let text = scenario.ok(arguments).await.stdout;
         assert_eq!(text.contains("--consumer-roles"), lacks_roles, "{text}");
+        assert_eq!(text.contains("grants the role access"), lacks_roles);
         let last_line = text.lines().last().unwrap();
         assert!(last_line.contains("`inboxd serve`"), "{text}");
     }
@@ -168,4 +174,14 @@ async fn a_status_for_the_wrong_table_or_role_names_the_right_one() {
         status.stdout.contains("Connect as the role app"),
         "{status:?}"
     );
+}
+
+#[tokio::test]
+async fn init_points_to_adopt_after_the_only_inbox_was_unmanaged() {
+    let scenario = Scenario::inbox().await;
+    scenario.ok(&["unmanage"]).await;
+    let text = scenario.ok(&["init"]).await.stdout;
+    assert!(text.contains("`inboxd adopt --dry-run`"), "{text}");
+    assert!(!text.contains("`inboxd init`"), "{text}");
+    scenario.follow_remedy().await;
 }

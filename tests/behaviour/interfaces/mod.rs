@@ -1,6 +1,7 @@
 //! The command line, the configuration, the HTTP API and the web UI.
 
 mod cli;
+mod everyday;
 mod first_hour;
 mod http;
 mod input;

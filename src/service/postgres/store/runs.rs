@@ -7,6 +7,7 @@ use utoipa::ToSchema;
 use super::events::HISTORY_DAYS;
 use crate::service::{
     error::Error,
+    format,
     inbox::Inbox,
     plan::{Action, Step},
     postgres::{Sql, sql},
@@ -63,6 +64,22 @@ pub(crate) enum StepOutcome {
 }
 
 impl RunRecord {
+    /// Says in a few words how a finished run went, such as `3 steps done`.
+    pub(crate) fn outcome_text(&self) -> String {
+        let is_done = |record: &&StepRecord| matches!(record.outcome, StepOutcome::Done);
+        let done = self.steps.iter().filter(is_done).count();
+        let all = format::count(self.steps.len(), "step");
+        if self.error.is_some() {
+            "failed".into()
+        } else if self.steps.is_empty() {
+            "nothing to do".into()
+        } else if done == self.steps.len() {
+            format!("{all} done")
+        } else {
+            format!("{done} of {all} done")
+        }
+    }
+
     /// The error of this run's count of doubled messages in an inbox. `None` if no count has
     /// failed, or if none is due any more.
     pub(crate) fn error_of_count(&self, inbox: &Inbox) -> Option<&Error> {

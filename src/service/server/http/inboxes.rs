@@ -12,9 +12,14 @@ use super::{
     extract::{Body, Path, Query, Reason, ReasonBody, ReasonQuery, RequestBody},
 };
 use crate::service::{
-    commands::{acknowledge, hold, policy, unmanage},
+    commands::{
+        acknowledge, hold,
+        partitions::DayOrTable,
+        policy::{self, InboxPolicy},
+        unmanage,
+    },
     health::{InboxView, PartitionView, Snapshot, Status},
-    inbox::{Day, Identifier, Policy, QualifiedName, Settings},
+    inbox::{Identifier, Policy, QualifiedName, Settings},
     server::managed_database::{Databases, snapshots},
 };
 
@@ -114,10 +119,11 @@ pub(super) async fn partitions(
 )]
 pub(super) async fn hold_day(
     database: Authorized,
-    Path((name, day)): Path<(QualifiedName, Day)>,
+    Path((name, partition)): Path<(QualifiedName, DayOrTable)>,
     Reason(reason): Reason,
 ) -> ApiResult<Json<Hold>> {
-    let context = database.command_context(Some(name), &reason);
+    let mut context = database.command_context(Some(name), &reason);
+    let day = database.execute(partition.resolve(&mut context)).await?;
     database
         .execute_and_refresh(hold::hold(&context, day))
         .await?;
@@ -131,10 +137,11 @@ pub(super) async fn hold_day(
 )]
 pub(super) async fn release_day(
     database: Authorized,
-    Path((name, day)): Path<(QualifiedName, Day)>,
+    Path((name, partition)): Path<(QualifiedName, DayOrTable)>,
     Query(query): Query<ReasonQuery>,
 ) -> ApiResult<StatusCode> {
-    let context = database.command_context(Some(name), query.reason);
+    let mut context = database.command_context(Some(name), query.reason);
+    let day = database.execute(partition.resolve(&mut context)).await?;
     database
         .execute_and_refresh(hold::release(&context, day))
         .await?;
@@ -149,10 +156,11 @@ pub(super) async fn release_day(
 )]
 pub(super) async fn acknowledge_day(
     database: Authorized,
-    Path((name, day)): Path<(QualifiedName, Day)>,
+    Path((name, partition)): Path<(QualifiedName, DayOrTable)>,
     Reason(reason): Reason,
 ) -> ApiResult<StatusCode> {
-    let context = database.command_context(Some(name), reason);
+    let mut context = database.command_context(Some(name), reason);
+    let day = database.execute(partition.resolve(&mut context)).await?;
     database
         .execute_and_refresh(acknowledge::lost_partitions(&context, &[day]))
         .await?;
@@ -213,9 +221,10 @@ pub(super) async fn acknowledge_publication(
     Ok(StatusCode::NO_CONTENT)
 }
 
-/// A policy after a change.
+/// A policy, with what an operator should know about it.
 #[derive(Serialize, ToSchema)]
-pub(super) struct ChangedPolicy {
+#[schema(as = ChangedPolicy)] // Generated clients use this name.
+pub(super) struct PolicyView {
     #[serde(flatten)]
     policy: Policy,
     /// How the service's configuration will override this policy at its next start, if it will.
@@ -226,20 +235,45 @@ pub(super) struct ChangedPolicy {
     accepted_ids: Option<String>,
 }
 
+impl From<InboxPolicy> for PolicyView {
+    fn from(shown: InboxPolicy) -> Self {
+        Self {
+            warnings: shown.warnings(),
+            pending_change: shown.pending_change,
+            accepted_ids: shown.accepted_ids,
+            policy: shown.policy,
+        }
+    }
+}
+
+/// Returns the stored policy of an inbox.
+#[utoipa::path(
+    get, path = "/v1/inboxes/{name}/policy", params(("name" = String, Path)),
+    responses((status = 200, body = PolicyView))
+)]
+pub(super) async fn read_policy(
+    database: Authorized,
+    Path(name): Path<QualifiedName>,
+) -> ApiResult<Json<PolicyView>> {
+    let context = database.context_for(Some(name));
+    let mut policies = database.execute(policy::show(&context)).await?;
+    Ok(Json(policies.remove(0).into()))
+}
+
 /// Changes the settings given in the body, such as `{"retention": "30d"}`. Returns the new policy.
 ///
 /// `keep_while` contains SQL, so this request can only remove it, by setting it to `""`.
 #[utoipa::path(
     patch, path = "/v1/inboxes/{name}/policy", params(("name" = String, Path), ReasonQuery),
     request_body(content = Settings, description = Settings::EXAMPLE),
-    responses((status = 200, body = ChangedPolicy))
+    responses((status = 200, body = PolicyView))
 )]
 pub(super) async fn change_policy(
     database: Authorized,
     Path(name): Path<QualifiedName>,
     Query(query): Query<ReasonQuery>,
     Body(settings): Body<Settings>,
-) -> ApiResult<Json<ChangedPolicy>> {
+) -> ApiResult<Json<PolicyView>> {
     // keep_while runs as the table's owner, so an HTTP token would allow arbitrary SQL.
     if settings.condition().is_some() {
         return Err(ApiError::invalid(
@@ -251,12 +285,7 @@ pub(super) async fn change_policy(
     let changed = database
         .execute_and_refresh(policy::change_one(&context, &settings))
         .await?;
-    Ok(Json(ChangedPolicy {
-        warnings: changed.warnings(),
-        pending_change: changed.pending_change,
-        accepted_ids: changed.accepted_ids,
-        policy: changed.policy,
-    }))
+    Ok(Json(changed.into()))
 }
 
 /// Stops maintaining an inbox. The table keeps its messages, and still detects duplicates. A

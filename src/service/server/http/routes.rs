@@ -71,7 +71,7 @@ fn api_routes() -> OpenApiRouter {
         routes!(inboxes::status),
         routes!(inboxes::list),
         routes!(inboxes::read, inboxes::unmanage_inbox),
-        routes!(inboxes::change_policy),
+        routes!(inboxes::read_policy, inboxes::change_policy),
         routes!(inboxes::acknowledge_day),
         routes!(inboxes::acknowledge_doubled),
         routes!(inboxes::acknowledge_policy),

@@ -53,3 +53,40 @@ async fn the_sql_of_a_dry_run_makes_an_empty_inbox() {
     );
     assert_eq!(scenario.deliver(1).await, Ok(1));
 }
+
+#[tokio::test]
+async fn a_preview_lists_the_removals_that_its_change_makes_due() {
+    let scenario = Scenario::inbox_with(&["--partition-by=message_id", "--retention=9d"]).await;
+    for (flags, expected) in [
+        (&[][..], 0),
+        (&["--retention=3d"], 6),
+        (&["--retention=3d", "--removal-delay=50h"], 7),
+        (&["--retention=3d", "--days=0"], 0),
+        (&["--retention=10d"], 0),
+    ] {
+        let text = scenario.ok(&[&["plan"], flags].concat()).await.stdout;
+        assert_eq!(
+            text.matches("  drop ").count(),
+            expected,
+            "{flags:?}: {text}"
+        );
+    }
+}
+
+#[tokio::test]
+async fn plan_checks_the_configuration() {
+    let database = inbox().await;
+    let plan = || inboxd(&database, &["plan"]);
+    let misspelt = plan().config("[[inbox]]\ntable = 'ordrs'").run().await;
+    misspelt.fails(1, "`inboxd init --inbox public.ordrs`");
+
+    for (variable, value, warning) in [
+        ("INBOXD_ADMIN_TOKEN", "short", "at least 16 characters"),
+        ("INBOXD_HTTP__LISTEN", "192.0.2.1:8087", "http.listen"),
+        ("INBOXD_CONSUMER_ROLES", "absent", "cannot be stored"),
+    ] {
+        let output = plan().env(variable, value).run().await.success();
+        assert!(output.stderr.contains(warning), "{output:?}");
+    }
+    assert_eq!(plan().run().await.success().stderr, "");
+}

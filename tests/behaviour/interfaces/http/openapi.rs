@@ -126,7 +126,7 @@ async fn every_request_and_response_has_a_schema_and_every_change_takes_a_reason
             );
         }
     }
-    assert_eq!(ids.len(), 31, "{ids:?}");
+    assert_eq!(ids.len(), 32, "{ids:?}");
 }
 
 #[tokio::test]
