@@ -12,8 +12,9 @@ groups:
         annotations:
           summary: >-
             {{ with $labels.database }}{{ . }}: {{ end }}An inbox has used up its partitions, rejects
-            inserts, or can lose or repeat messages. Run `inboxd status` or open the web UI for the
-            cause and the remedy.
+            or blocks inserts, can lose or repeat messages, or has been unable to remove an expired
+            partition for a week. Open the web UI for the cause and the remedy. `inboxd status`
+            shows most causes too, but can miss blocked consumers.
 
       # By default, partitions are created a week ahead, so this fires five days after that stops.
       - alert: InboxdRunwayShort
@@ -76,4 +77,4 @@ groups:
         annotations:
           summary: >-
             {{ with $labels.database }}{{ . }}: {{ end }}inboxd has been reporting a warning for an
-            hour. Run `inboxd status` or open the web UI for the cause and the remedy.
+            hour. Open the web UI or run `inboxd status` for the cause and the remedy.

@@ -31,9 +31,11 @@ tests:
           - exp_labels: { severity: critical }
             exp_annotations:
               summary: >-
-                An inbox has used up its partitions, rejects inserts,
-                or can lose or repeat messages.
-                Run `inboxd status` or open the web UI for the cause and the remedy.
+                An inbox has used up its partitions, rejects or blocks inserts,
+                can lose or repeat messages,
+                or has been unable to remove an expired partition for a week.
+                Open the web UI for the cause and the remedy.
+                `inboxd status` shows most causes too, but can miss blocked consumers.
       - alertname: InboxdRunwayShort
         eval_time: 16m
         exp_alerts:
@@ -52,7 +54,7 @@ tests:
             exp_annotations:
               summary: >-
                 inboxd has been reporting a warning for an hour.
-                Run `inboxd status` or open the web UI for the cause and the remedy.
+                Open the web UI or run `inboxd status` for the cause and the remedy.
 
   - name: one of two databases is failing
     interval: 1m
@@ -66,9 +68,11 @@ tests:
           - exp_labels: { severity: critical, database: b }
             exp_annotations:
               summary: >-
-                b: An inbox has used up its partitions, rejects inserts,
-                or can lose or repeat messages.
-                Run `inboxd status` or open the web UI for the cause and the remedy.
+                b: An inbox has used up its partitions, rejects or blocks inserts,
+                can lose or repeat messages,
+                or has been unable to remove an expired partition for a week.
+                Open the web UI for the cause and the remedy.
+                `inboxd status` shows most causes too, but can miss blocked consumers.
 
   - name: no service
     interval: 1m

@@ -23,27 +23,10 @@ select
   ) is true as is_in_doubt,
   activity.wait_event is not distinct from 'SyncRep' as is_committing,
   case
-    -- Waiting for another delivery of the same message is normal, and is not reported. That is a
-    -- wait for the guard's advisory lock or, without a guard, for the other transaction. A wait for
-    -- a locked row looks like the latter, but also holds a tuple lock.
-    when awaited.locktype = case
-        when exists (
-          select from pg_attribute as attribute
-          where attribute.attrelid = writer.inbox and attribute.attname = 'inbox_day'
-        ) then 'advisory' else 'transactionid'
-      end
-      -- Recognize the guard's advisory locks by their random 64-bit keys. Most applications use
-      -- small numbers.
-      and (awaited.locktype <> 'advisory' or awaited.objsubid = 1
-        and awaited.classid::bigint not in (0, 4294967295))
-      -- The pid 0 stands for a prepared transaction.
-      and blocked.blockers <@ array(select coalesce(other.pid, 0) from writer as other)
-      and not exists (select from lock where lock.pid = writer.pid and lock.locktype = 'tuple')
-      then null
     when awaited.locktype is not null then format(
       'Session %s waits for a lock on %s, because of session %s.', writer.pid,
       coalesce(awaited.relation::regclass::text, case awaited.locktype
-        when 'advisory' then 'an advisory key' else 'a row'
+        when 'advisory' then 'a message or another advisory key' else 'a row'
       end),
       array_to_string(blocked.blockers, ', '))
     when activity.wait_event = 'SyncRep'

@@ -211,7 +211,7 @@ fn runner(language: &str, snippet: String) -> (&'static str, String) {
     match language {
         "sh" => ("bash -euo pipefail", format!("{SERVE}{snippet}")),
         "rust" => ("cat", snippet),    // a documentation test compiles it
-        "crontab" => ("cat", snippet), // `tests/deployments/test_systemd.py` runs it
+        "crontab" => ("cat", snippet), // `test_systemd.py` and `stuck_removals.rs` run these
         "nginx" => ("cat", snippet),   // `nginx.rs` runs it
         "text" => ("cat", snippet),    // it is output, and not a command
         // The bare name of a command stands for any use of it.

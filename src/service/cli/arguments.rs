@@ -89,7 +89,8 @@ pub(super) enum Command {
     /// removes expired ones.
     ///
     /// The exit code is 1 if the health status is failing, if a setting could not be stored, or if
-    /// the partition for today or tomorrow is missing.
+    /// the partition for today or tomorrow is missing. Blocked consumers do not affect the exit
+    /// code, because their wait may be short.
     Run(Table),
     /// Show or change the policy of an inbox.
     ///
@@ -124,8 +125,8 @@ pub(super) enum Command {
     /// Show the health status and the problems of each inbox.
     ///
     /// The exit code is 0 if all inboxes are healthy, and 1 if there is a warning. It is 2 if
-    /// inserts fail, or if messages can be lost or processed twice. It is 3 if the arguments or
-    /// settings are invalid.
+    /// inserts fail, if messages can be lost or processed twice, or if a removal has been stuck for
+    /// a week. It is 3 if the arguments or settings are invalid.
     Status {
         /// Show only this inbox, and the problems that concern the whole database.
         #[arg(long, value_name = "TABLE")]
@@ -197,7 +198,8 @@ pub(super) enum Command {
     /// rebuilt. The command repairs all inboxes unless you pass `--inbox`, and also works while
     /// maintenance is paused.
     ///
-    /// The exit code is 1 if the filter could not be rebuilt, or if the health status is failing.
+    /// The exit code is 1 if the filter could not be rebuilt, or if the health status is failing
+    /// for another reason than blocked consumers or a stuck removal.
     #[command(after_help = "Example:
   inboxd repair --inbox orders --reason \"moved to the new server\"")]
     Repair(Choice),

@@ -29,27 +29,22 @@ pub(super) fn of_status(status: Status) -> u8 {
 /// `inboxd run` fails if a policy was not stored, the health status is failing, or an inbox lacks a
 /// partition for today or tomorrow.
 pub(super) fn of_run(run: &RunRecord, snapshot: &Snapshot) -> u8 {
-    if snapshot.status == Status::Failing || is_incomplete(run, snapshot) {
-        ERROR
-    } else {
-        SUCCESS
-    }
+    error_if(failures(snapshot).next().is_some() || is_incomplete(run, snapshot))
 }
 
-/// `inboxd adopt` fails like `inboxd run`, but only shows a loss of messages. A test suite repeats
+/// `inboxd init` fails like `inboxd run`, but only for [`failures_of_setup`].
+pub(super) fn of_init(run: &RunRecord, snapshot: &Snapshot) -> u8 {
+    error_if(failures_of_setup(snapshot).next().is_some() || is_incomplete(run, snapshot))
+}
+
+/// `inboxd adopt` fails like `inboxd init`, but only shows a loss of messages. A test suite repeats
 /// the command after it has truncated the table.
 pub(super) fn of_adoption(run: &RunRecord, snapshot: &Snapshot) -> u8 {
-    let is_failing = snapshot.problems.iter().any(|problem| {
-        problem.severity == Status::Failing && problem.kind != ProblemKind::LostPartition
-    });
-    if is_failing || is_incomplete(run, snapshot) {
-        ERROR
-    } else {
-        SUCCESS
-    }
+    let is_failing = failures_of_setup(snapshot).any(|kind| kind != ProblemKind::LostPartition);
+    error_if(is_failing || is_incomplete(run, snapshot))
 }
 
-/// `inboxd repair` fails if a duplicate filter was not rebuilt, or the health status is failing.
+/// `inboxd repair` fails if a duplicate filter was not rebuilt, or for [`failures_of_setup`].
 pub(super) fn of_repair(run: &RunRecord, snapshot: &Snapshot) -> u8 {
     // The filter is built by the step that closes partitions.
     let has_old_filter = failed_steps(run).any(|step| step.phase == Phase::Close);
@@ -57,11 +52,26 @@ pub(super) fn of_repair(run: &RunRecord, snapshot: &Snapshot) -> u8 {
         .inboxes
         .iter()
         .any(|inbox| inbox.filter_progress.is_some());
-    if has_old_filter || has_partial_filter || snapshot.status == Status::Failing {
-        ERROR
-    } else {
-        SUCCESS
-    }
+    error_if(has_old_filter || has_partial_filter || failures_of_setup(snapshot).next().is_some())
+}
+
+fn error_if(has_failed: bool) -> u8 {
+    if has_failed { ERROR } else { SUCCESS }
+}
+
+/// The failing problems, except blockages. One check cannot tell those from a short wait.
+fn failures(snapshot: &Snapshot) -> impl Iterator<Item = ProblemKind> {
+    snapshot
+        .problems
+        .iter()
+        .filter(|problem| problem.severity == Status::Failing)
+        .map(|problem| problem.kind)
+        .filter(|kind| !ProblemKind::BLOCKAGES.contains(kind))
+}
+
+/// The [`failures`], except stuck removals. Those must not stop a deployment that waits for `init`.
+fn failures_of_setup(snapshot: &Snapshot) -> impl Iterator<Item = ProblemKind> {
+    failures(snapshot).filter(|kind| !ProblemKind::REMOVALS.contains(kind))
 }
 
 fn is_incomplete(run: &RunRecord, snapshot: &Snapshot) -> bool {

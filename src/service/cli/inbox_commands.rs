@@ -76,7 +76,7 @@ async fn init_and_run(context: &Context) -> Result<Output> {
         text += &texts::first_insert(inbox);
     }
     text += &texts::next_steps(&snapshot.inboxes, context);
-    let exit_code = exit_code::of_run(&record, &snapshot);
+    let exit_code = exit_code::of_init(&record, &snapshot);
     run_output(&record, &snapshot, text, exit_code)
 }
 
@@ -125,7 +125,7 @@ async fn check_and_record(context: &Context, session: Session) -> Snapshot {
     let snapshot = checker.snapshot(context).await;
     // A stale snapshot means that the database could not be read, so nothing can be recorded.
     if !snapshot.stale {
-        let problems = snapshot.seen_problems(context.scope.clone());
+        let problems = snapshot.seen_problems_without_blockages(context.scope.clone());
         let recorded = async {
             problems
                 .record(&mut Store::open(&mut checker.session).await?)
@@ -336,7 +336,7 @@ async fn adopt(context: &Context, options: &Adopt, arguments: &Arguments) -> Res
     if options.cancel {
         let context = adopt_dialog::cancel_undo(context, options).await?;
         let run = run::run_after_repair(&context, run::log_progress).await?;
-        return check_after_run(&context, run, exit_code::of_run).await;
+        return check_after_run(&context, run, exit_code::of_init).await;
     }
     if options.undo {
         return adopt_dialog::undo(context, options).await;

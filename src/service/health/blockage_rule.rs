@@ -370,9 +370,9 @@ fn waiting_consumers_problem(detail: &str) -> Problem {
     Problem::failing(ProblemKind::Stall, NOBODY_COMMITS)
         .detail(detail)
         .remedy(
-            "Look up these sessions in pg_stat_activity to see their statements and why they are \
-             waiting. If the wait event is SyncRep, make the synchronous standby available again. \
-             Consumers continue once the cause is resolved.",
+            "Look up these sessions in pg_stat_activity. If the blocking one is idle in its \
+             transaction, restart its application, which may be a frozen consumer. If the wait \
+             event is SyncRep, end no session, but make the synchronous standby available again.",
         )
 }
 

@@ -15,7 +15,7 @@ use super::{
 };
 use crate::service::{
     error::Result,
-    inbox::Inbox,
+    inbox::{Inbox, QualifiedName},
     postgres::{
         OpenProblem, Session, Store,
         catalog::{
@@ -65,16 +65,17 @@ pub(super) async fn glance(
 
 /// Whether the history has a blockage that has not ended.
 pub(super) fn is_any_open(inboxes: &[Inbox], open: &[OpenProblem]) -> bool {
-    inboxes.iter().any(|inbox| {
-        [ProblemKind::Lock, ProblemKind::Stall]
-            .map(|kind| problem::key(kind, Status::Failing, Some(inbox.name())))
-            .iter()
-            .any(|key| open.iter().any(|problem| problem.key == *key))
-    })
+    let mut keys = inboxes.iter().flat_map(|inbox| keys(inbox.name()));
+    keys.any(|key| open.iter().any(|problem| problem.key == key))
 }
 
-/// Ignores short waits of one consumer for another. Consumers that change the same row take turns,
-/// and a slow handler can keep the others waiting for longer than a glance. Such a wait therefore
+/// The keys under which the history has the blockages of an inbox.
+pub(super) fn keys(inbox: &QualifiedName) -> [String; 2] {
+    ProblemKind::BLOCKAGES.map(|kind| problem::key(kind, Status::Failing, Some(inbox)))
+}
+
+/// Ignores short waits of one consumer for another. Consumers with the same row or message take
+/// turns, and a slow handler can keep the others waiting for longer than a glance. Such a wait
 /// counts only if the server reports that it has lasted for [`PATIENCE`].
 fn excuse_short_queues(writers: &mut [Writer]) {
     let consumers: Vec<i32> = writers.iter().map(|writer| writer.pid).collect();

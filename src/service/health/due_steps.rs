@@ -3,7 +3,7 @@
 
 use chrono::{DateTime, TimeDelta, Utc};
 
-use super::{Problem, ProblemKind, remedies};
+use super::{Problem, ProblemKind, Status, overdue, remedies};
 use crate::service::{
     error::{Error, ErrorKind},
     format::{count, date, rounded, time},
@@ -28,8 +28,8 @@ const LAST_PARTITION_GROWS: &str = "Inserts continue to work. New messages go in
 const MESSAGES_UNAFFECTED: &str = "Messages are not affected.";
 const NONE_FOR_TODAY: &str = "no partition for today";
 const REMOVE_CAUSE: &str = "Fix the cause of the error. The next maintenance run will try again.";
-const ALLOW_LONGER_WAIT: &str = "inboxd will try again automatically. If one long transaction is \
-    the cause, end it. If the consumers' transactions overlap so that one is always open, set \
+const ALLOW_LONGER_WAIT: &str = "inboxd will try again automatically. If a transaction has been \
+    left open, end it. If the consumers' transactions overlap so that one is always open, set \
     schedule.lock_timeout to more than the duration of the longest transaction. Inserts can then \
     be blocked for that long, because they queue behind inboxd's lock request.";
 
@@ -68,8 +68,7 @@ impl<'a> DueSteps<'a> {
                 .or_else(|| self.unopened_partitions_problem()),
             self.failed_configuration_problem()
                 .or_else(|| self.failed_upgrade_problem()),
-            self.postponed_removals_problem()
-                .or_else(|| self.blocked_removal_problem())
+            self.removal_problem()
                 .or_else(|| self.blocked_filter_removal_problem()),
             self.outdated_filter_problem(statistics)
                 .or_else(|| self.missing_buckets_problem()),
@@ -320,6 +319,14 @@ impl<'a> DueSteps<'a> {
             .find_map(StepRecord::error)
     }
 
+    /// The wait for a standby explains a failed removal, but must not hide one that stays stuck.
+    fn removal_problem(&self) -> Option<Problem> {
+        match self.blocked_removal_problem() {
+            Some(stuck) if stuck.severity == Status::Failing => Some(stuck),
+            blocked => self.postponed_removals_problem().or(blocked),
+        }
+    }
+
     /// Warns if removals have waited for a standby for long.
     fn postponed_removals_problem(&self) -> Option<Problem> {
         let since = standbys::long_postponed_since(self.observation, self.inbox)?;
@@ -369,14 +376,16 @@ impl<'a> DueSteps<'a> {
     }
 
     /// Warns if the last run could not remove expired partitions. The first error decides the
-    /// remedy.
+    /// remedy, and those of `keep_while` come last.
     fn blocked_removal_problem(&self) -> Option<Problem> {
-        let errors = self.errors_of_due_steps(Phase::Remove);
+        let mut errors = self.errors_of_due_steps(Phase::Remove);
+        errors.sort_by_key(|error| error.kind == ErrorKind::UnfinishedWork);
         let first = errors.first()?;
         let remedy = match first.kind {
             _ if self.may_need_longer_wait(first) => ALLOW_LONGER_WAIT,
             ErrorKind::Busy => {
-                "The removal will continue automatically after the blocking transaction has ended."
+                "The removal will continue automatically after the blocking transaction has ended. \
+                 If that transaction has been left open, commit it or roll it back."
             }
             ErrorKind::UnfinishedWork => {
                 "Finish the work for the rows that match the keep_while condition, or delete those \
@@ -396,7 +405,16 @@ impl<'a> DueSteps<'a> {
         for error in errors {
             problem = problem.caused_by(&without_hint(error));
         }
-        Some(problem)
+        let due = self.inbox.partitions.iter().filter(|partition| {
+            self.due_steps(Phase::Remove)
+                .any(|step| *step.table() == partition.name)
+        });
+        Some(overdue::fail_if_long_stuck(
+            problem,
+            due,
+            self.inbox,
+            self.observation,
+        ))
     }
 
     /// Warns if the last run could not build the filter, or if the filter is far behind.

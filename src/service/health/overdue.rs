@@ -1,13 +1,14 @@
 //! Warns about partitions that still exist long after they should have been removed, whatever the
 //! cause. This is a net under the specific warnings, so it stays quiet if one explains the delay.
+//! Whichever warning reports a removal becomes failing once that has been stuck for a week.
 
 use chrono::{DateTime, Utc};
 
-use super::{Problem, ProblemKind};
+use super::{Problem, ProblemKind, Status};
 use crate::service::{
     format,
     inbox::{Day, Inbox, Partition},
-    plan::{overdue_at, removal_at},
+    plan::{long_stuck_since, overdue_at, removal_at},
     run::{Observation, command::Command},
 };
 
@@ -49,7 +50,27 @@ pub(super) fn problem(
             format::date(due_at, conditions.now)
         ))
         .remedy(remedy);
-    Some(problem)
+    Some(fail_if_long_stuck(problem, overdue, inbox, observation))
+}
+
+/// Raises a warning about these partitions to failing, if the removal of one of them has been stuck
+/// for a week. Inserts still work, so their tests continue.
+pub(super) fn fail_if_long_stuck<'a>(
+    mut warning: Problem,
+    partitions: impl IntoIterator<Item = &'a Partition>,
+    inbox: &Inbox,
+    observation: &Observation,
+) -> Problem {
+    let stuck_since = |partition| long_stuck_since(partition, inbox, observation.conditions());
+    let Some(since) = partitions.into_iter().filter_map(stuck_since).min() else {
+        return warning;
+    };
+    warning.severity = Status::Failing;
+    warning.detail(format!(
+        "Removals from {} have been stuck since {}, so the disk will eventually fill.",
+        inbox.name(),
+        format::time(since, observation.now)
+    ))
 }
 
 /// Warns about partitions that will not be overdue for a long time, because a wrong clock has

@@ -37,8 +37,8 @@ pub(crate) enum Status {
     Healthy,
     /// Each message is currently processed once, but something needs attention.
     Warning,
-    /// Inserts fail, messages can be lost or processed twice, the partitions are used up, or the
-    /// service is stuck.
+    /// Inserts fail, messages can be lost or processed twice, the partitions are used up, a removal
+    /// has been stuck for a week, or the service is stuck.
     Failing,
 }
 
@@ -97,6 +97,15 @@ pub(crate) enum ProblemKind {
     Unreadable,
     ChangeTrigger,
     Webhook,
+}
+
+impl ProblemKind {
+    /// The problems that `blockage_rule.rs` finds.
+    pub(crate) const BLOCKAGES: [Self; 2] = [Self::Lock, Self::Stall];
+
+    /// The problems that are failing only if a removal has been stuck for a week.
+    pub(crate) const REMOVALS: [Self; 3] =
+        [Self::Removal, Self::ForeignKey, Self::OverduePartition];
 }
 
 /// A problem that a health check has found. A cause that affects several inboxes is reported as one

@@ -6,7 +6,7 @@ use chrono::{DateTime, Utc};
 use serde::Serialize;
 use utoipa::ToSchema;
 
-use super::{InboxView, Problem, ProblemKind, Status, problem};
+use super::{InboxView, Problem, ProblemKind, Status, blockages, problem};
 use crate::clock;
 use crate::service::{
     history::{Coverage, SeenProblems},
@@ -81,11 +81,28 @@ impl Snapshot {
         }
     }
 
+    /// Like [`Self::seen_problems`], for a single check. It cannot tell a blockage from a short
+    /// wait, or its end from a consumer's pause, so it neither opens nor closes one.
+    pub(crate) fn seen_problems_without_blockages(&self, scope: Scope) -> SeenProblems {
+        let keys = Vec::from_iter(
+            self.inboxes
+                .iter()
+                .flat_map(|inbox| blockages::keys(&inbox.name)),
+        );
+        let mut seen = self.seen_problems(scope);
+        seen.problems.retain(|problem| !keys.contains(&problem.key));
+        if let Coverage::Problems { except, .. } = &mut seen.coverage {
+            except.extend(keys);
+        }
+        seen
+    }
+
     /// Adds a problem of the service's runs. It replaces the warnings about overdue partitions,
     /// which it explains.
     pub(crate) fn add_scheduler_problem(&mut self, problem: Problem) {
-        self.problems
-            .retain(|other| other.kind != ProblemKind::OverduePartition);
+        self.problems.retain(|other| {
+            other.kind != ProblemKind::OverduePartition || other.severity == Status::Failing
+        });
         self.add_problem(problem);
     }
 

@@ -13,7 +13,7 @@ use crate::service::{
     format,
     inbox::{Defect, Inbox, QualifiedName, Settings},
     inspect::{UnusableTable, risky_publications, wider_indexes},
-    plan::Phase,
+    plan::{Phase, is_referenced},
     postgres::{RunRecord, catalog::statistics::StatisticsByTable},
     run::{Observation, clock_check, command::Command},
 };
@@ -43,6 +43,7 @@ pub(super) struct Evidence {
 /// 3. The inbox is blocked (see `blockage_rule.rs`), the server is read-only, a duplicate was
 ///    accepted, or a test of the inbox or its disk fails and no message is committed.
 /// 4. A partition of today or earlier is lost or detached, and nobody has acknowledged that.
+/// 5. The removal of a partition has been stuck for a week (see `plan/stuck.rs`).
 ///
 /// Warnings:
 /// 1. A future partition is missing, or is not open for inserts.
@@ -116,7 +117,7 @@ fn problems_of_inbox(inbox: &Inbox, evidence: &Evidence, inboxd: &Command) -> Ve
     let last_run = evidence.last_run.as_ref();
     let due = DueSteps::new(inbox, observation, last_run, inboxd);
 
-    let mut problems = problems_of_defects(inbox, &due, inboxd);
+    let mut problems = problems_of_defects(inbox, observation, &due, inboxd);
     let mut due_problems = due.problems(&evidence.statistics);
     // While a Citus worker is down, every step fails for that reason, which is reported below.
     let failure = evidence.failed_inserts.get(inbox.name());
@@ -156,7 +157,12 @@ fn problems_of_inbox(inbox: &Inbox, evidence: &Evidence, inboxd: &Command) -> Ve
 }
 
 /// Returns a problem for each defect. If a run should have repaired it, the problem has the reason.
-fn problems_of_defects(inbox: &Inbox, due: &DueSteps, inboxd: &Command) -> Vec<Problem> {
+fn problems_of_defects(
+    inbox: &Inbox,
+    observation: &Observation,
+    due: &DueSteps,
+    inboxd: &Command,
+) -> Vec<Problem> {
     let first_guard_defect = inbox.guard_defects().next();
     let mut problems = Vec::new();
     for defect in &inbox.defects {
@@ -167,7 +173,11 @@ fn problems_of_defects(inbox: &Inbox, due: &DueSteps, inboxd: &Command) -> Vec<P
             continue;
         }
 
-        let problem = remedies::defect_problem(defect, inbox.name(), inboxd);
+        let mut problem = remedies::defect_problem(defect, inbox.name(), inboxd);
+        if problem.kind == ProblemKind::ForeignKey {
+            let referenced = inbox.attached().filter(|it| is_referenced(it, inbox));
+            problem = overdue::fail_if_long_stuck(problem, referenced, inbox, observation);
+        }
         match phase_of_repair(defect) {
             Some(phase) => problems.push(due.with_cause_and_remedy(phase, problem)),
             None => problems.push(problem),

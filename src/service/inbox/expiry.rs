@@ -111,6 +111,15 @@ pub(crate) struct Expiry {
     pub(crate) is_interrupted: bool,
     #[serde(default, rename = "allowance")]
     pub(crate) grace_period: GracePeriod,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) stuck: Option<Stuck>,
+}
+
+/// The period in which runs have been unable to remove a due partition. See `plan/stuck.rs`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize, Serialize)]
+pub(crate) struct Stuck {
+    pub(crate) since: DateTime<Utc>,
+    pub(crate) last_seen: DateTime<Utc>,
 }
 
 /// What gives an expired partition more time before it is overdue. See `plan/overdue.rs`.
@@ -135,6 +144,7 @@ impl Expiry {
             last_seen,
             is_interrupted: false,
             grace_period: GracePeriod::default(),
+            stuck: None,
         }
     }
 

@@ -28,7 +28,7 @@ pub(crate) use self::{
     day::Day,
     defect::{Defect, GuardDefect, MissingAccess},
     doubled::Doubled,
-    expiry::{Expiry, GracePeriod, RemovalRules},
+    expiry::{Expiry, GracePeriod, RemovalRules, Stuck},
     facts::{
         Attachment, Citus, Column, DAY_COLUMN, Descendant, Function, Index, Inheritance,
         LoginObstacle, OwnObjects, Owner, Parent, Publication, Relation, ReplicaIdentity,

@@ -65,9 +65,9 @@ fn removable(inbox: &Inbox, conditions: Conditions) -> impl Iterator<Item = &Par
 /// Whether a foreign key references the partition. If the key references the whole inbox, a detach
 /// reads the referencing table under a lock that blocks its writers. If it references only this
 /// partition, the drop fails.
-fn is_referenced(partition: &Partition, inbox: &Inbox) -> bool {
+pub(crate) fn is_referenced(partition: &Partition, inbox: &Inbox) -> bool {
     let table = &inbox.parent;
-    !table.incoming_foreign_keys.is_empty()
+    (partition.stage == Stage::Attached && !table.incoming_foreign_keys.is_empty())
         || table
             .attached()
             .filter(|relation| relation.name == partition.name)
@@ -87,7 +87,7 @@ pub(crate) fn removed_until(inbox: &Inbox, conditions: Conditions) -> Bound {
         .fold(inbox.stored.removed_until, Ord::max)
 }
 
-fn is_removal_due(partition: &Partition, inbox: &Inbox, now: DateTime<Utc>) -> bool {
+pub(super) fn is_removal_due(partition: &Partition, inbox: &Inbox, now: DateTime<Utc>) -> bool {
     removal_at(partition, inbox.removal_rules(), now).is_some_and(|at| at <= now)
 }
 
@@ -105,7 +105,8 @@ pub(super) fn expiry(
         return None;
     }
 
-    let lasted = match rules.counted(partition, now) {
+    let before = rules.counted(partition, now);
+    let lasted = match before {
         Some(before) => {
             // If the clock has gone back, the gap is negative and counts as zero.
             let gap = (now - before.last_seen).to_std().unwrap_or_default();
@@ -115,7 +116,10 @@ pub(super) fn expiry(
         }
         None => Duration::ZERO,
     };
-    Some(Expiry::new(lasted, now))
+    Some(Expiry {
+        stuck: before.and_then(|before| before.stuck),
+        ..Expiry::new(lasted, now)
+    })
 }
 
 /// The earliest time at which a run may remove a partition. `None` if no removal is scheduled.

@@ -11,15 +11,17 @@ mod overdue;
 mod repair;
 mod rules;
 mod step;
+mod stuck;
 #[cfg(test)]
 mod tests;
 
 #[cfg(test)]
 pub(crate) use self::forecast::simulate_steps;
 pub(crate) use self::{
-    expire::{removal_at, removed_until},
+    expire::{is_referenced, removal_at, removed_until},
     forecast::{MAX_FORECAST_DAYS, forecast, forecast_removals},
     overdue::{expiry_after_hold, expiry_after_run, overdue_at},
     rules::{plan, store_policy},
     step::{Action, Conditions, Phase, Step, Target},
+    stuck::{long_stuck_since, stuck_after_run},
 };

@@ -22,11 +22,12 @@ use super::{
 };
 use crate::service::{
     error::{Error, ErrorKind, Result},
-    inbox::{Inbox, Settings},
+    inbox::{Inbox, Partition, Settings},
     plan::{self, Action, Phase, Step},
     postgres::{
         History, RunRecord, Session, SlotLength, StepRecord, Store, advisory_locks, catalog,
-        run_lock, steps, store::runs::StepOutcome,
+        run_lock, steps,
+        store::{self, partitions, runs::StepOutcome},
     },
 };
 
@@ -253,6 +254,7 @@ impl Run {
             self.standbys.plan_wait(&observation);
             return Ok(());
         }
+        self.store_stuck_removals(&observation).await?;
         let postponed = self.inboxes_with_postponed_removals(&observation);
         standbys::store_postponements(&mut self.session, &observation, &postponed).await
     }
@@ -400,6 +402,36 @@ impl Run {
             !is_provisional || earlier.step != record.step
         });
         self.steps.push(record);
+    }
+
+    /// Stores which removals this run has found stuck. Only a run that may remove partitions can
+    /// tell, because any other carries the failures of the last run over.
+    async fn store_stuck_removals(&mut self, observation: &Observation) -> Result<()> {
+        let conditions = observation.conditions();
+        let mut statements = Vec::new();
+        for inbox in &observation.inboxes {
+            let is_postponed =
+                self.standbys.decide(observation, inbox) == standbys::Decision::Postpone;
+            for partition in &inbox.partitions {
+                let has_failed = !is_postponed && self.has_failed_to_remove(partition);
+                let stuck = plan::stuck_after_run(partition, inbox, conditions, has_failed);
+                if stuck != partition.expiry.and_then(|expiry| expiry.stuck) {
+                    statements.push(partitions::set_stuck_sql(inbox, &partition.name, stuck));
+                }
+            }
+        }
+        if statements.is_empty() || !conditions.records_expiry() {
+            return Ok(());
+        }
+        store::write(&mut self.session, statements).await
+    }
+
+    fn has_failed_to_remove(&self, partition: &Partition) -> bool {
+        self.steps.iter().any(|record| {
+            record.step.phase == Phase::Remove
+                && *record.step.table() == partition.name
+                && matches!(record.outcome, StepOutcome::Failed(_))
+        })
     }
 
     /// The inboxes whose time of waiting for a standby keeps counting after this run.

@@ -6,12 +6,14 @@ use std::{
     time::{Duration, Instant},
 };
 
+use futures_util::future::join_all;
+use inboxd::consumer::broker::MemorySource;
 use sqlx::PgConnection;
 use tokio::{runtime::Builder, time::sleep};
 
 use super::stalls::{STALLED, require_standby, with_worker};
 use crate::support::{
-    Database, Service, eventually,
+    Database, Service, broker, eventually,
     scenario::{
         FIRST_PARTITION, GUARDED, Scenario, UUIDV7, attempt, attempt_on, commit, insert, insert_id,
         later_message_id,
@@ -144,6 +146,54 @@ async fn a_row_lock_is_reported_although_the_consumer_pauses(blocker: &str) {
     site.service.wait_for_status("healthy").await;
 }
 
+async fn a_frozen_consumer_is_reported_and_a_run_does_not_end_the_problem(mode: &str) {
+    let site = Site::new(mode).await;
+    let delivery = format!("set application_name = frozen; {}", new_message(2));
+    let frozen = site.scenario.open_transaction(&delivery).await;
+    site.expect_alarm(STALLED, site.keep_retrying()).await;
+    let status = site.service.status().await.unwrap().to_string();
+    assert!(status.contains("(frozen,"), "{status}");
+
+    site.scenario.run().await;
+    assert_eq!(site.scenario.events("problem_ended").await, [""; 0]);
+    drop(frozen);
+    site.service.wait_for_status("healthy").await;
+}
+
+/// Four consumers get the same ids for two minutes. In the second minute, all ids are duplicates.
+async fn racing_consumers_raise_no_alarm(mode: &str) {
+    let site = Site::new(mode).await;
+    let consume = async |_| {
+        let mut session = site.worker.connect().await;
+        let start = Instant::now();
+        while let second @ ..120 = start.elapsed().as_secs() as u32 {
+            let work = format!(
+                "{}; select pg_sleep(0.5)",
+                new_message(10 + second % 60 / 3)
+            );
+            attempt_on(&mut session, &work).await.unwrap();
+        }
+    };
+    join_all((0..4).map(consume)).await;
+    assert_eq!(site.scenario.events("problem_began").await, [""; 0]);
+}
+
+async fn a_lone_slow_handler_raises_no_alarm() {
+    let site = Site::new(GUARDED).await;
+    let source = MemorySource::new([broker::message(1, "")]);
+    let handler = async |_transaction, _delivery| {
+        sleep(Duration::from_secs(55)).await;
+        anyhow::Ok(())
+    };
+    let consumer = broker::consumer(&site.scenario.app.pool).with_timeout(PROMISE);
+    consumer
+        .run(source.clone(), broker::pending::<()>(), handler)
+        .await
+        .unwrap();
+    assert_eq!(source.acknowledged(), 1);
+    assert_eq!(site.scenario.events("problem_began").await, [""; 0]);
+}
+
 async fn blockers_that_replace_each_other_are_reported() {
     let site = Site::new(UUIDV7).await;
     let mut holder = site.scenario.open_transaction(UPDATE).await;
@@ -250,6 +300,13 @@ fn a_blockage_that_stays_is_reported_within_90_seconds_and_short_ones_never() {
                 a_row_lock_is_reported_although_the_consumer_pauses(&blocker).await;
             });
         }
+        for mode in [GUARDED, UUIDV7] {
+            start(scope, move || racing_consumers_raise_no_alarm(mode));
+            start(scope, move || {
+                a_frozen_consumer_is_reported_and_a_run_does_not_end_the_problem(mode)
+            });
+        }
+        start(scope, a_lone_slow_handler_raises_no_alarm);
         start(scope, blockers_that_replace_each_other_are_reported);
         start(
             scope,

@@ -10,6 +10,7 @@ mod sabotage;
 mod slow_inserts;
 mod stalls;
 mod status;
+mod stuck_removals;
 mod test_inserts;
 pub(crate) mod webhook;
 mod webhook_failures;

@@ -135,7 +135,7 @@ async fn consumers_that_time_out_and_try_again_are_failing_too() {
 
 #[tokio::test]
 #[ignore = "slow"]
-async fn a_slow_handler_and_the_duplicate_that_waits_for_it_are_no_failure() {
+async fn a_slow_handler_and_the_duplicate_that_waits_for_it_are_failing_only_after_30_seconds() {
     for kind in ["--partition-by=inbox_day", "--partition-by=message_id"] {
         let (scenario, worker) = with_worker(&[kind]).await;
         let first = scenario.open_transaction(&insert(2)).await;
@@ -144,6 +144,10 @@ async fn a_slow_handler_and_the_duplicate_that_waits_for_it_are_no_failure() {
             .wait_for("select from pg_locks where not granted")
             .await;
         assert_eq!(scenario.problems().await, [""; 0]);
+
+        scenario.admin.wait_for_statistics().await;
+        scenario.server.clock.step(TimeDelta::seconds(30));
+        assert_eq!(scenario.problems().await, [STALLED]);
         commit(first).await;
         assert_eq!(duplicate.await.unwrap(), Ok(0));
     }
@@ -172,4 +176,22 @@ async fn consumers_that_wait_for_another_consumer_are_failing_only_after_30_seco
             assert_eq!(consumer.await.unwrap(), Ok(2));
         }
     }
+}
+
+#[tokio::test]
+async fn a_short_wait_affects_neither_the_exit_code_of_a_run_nor_the_history() {
+    let (scenario, worker) = with_worker(&[]).await;
+    let update = "update accounts set balance = 1";
+    let blocker = scenario.open_transaction(update).await;
+    let consumer = spawn(&worker, format!("{}; {update}", insert(2)));
+    scenario
+        .wait_for("select from pg_locks where not granted")
+        .await;
+    scenario.admin.wait_for_statistics().await;
+
+    let run = scenario.ok(&["run"]).await;
+    assert!(run.stdout.contains(STALLED), "{run:?}");
+    assert_eq!(scenario.events("problem_began").await, [""; 0]);
+    commit(blocker).await;
+    assert_eq!(consumer.await.unwrap(), Ok(2));
 }

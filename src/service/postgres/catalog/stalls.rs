@@ -24,8 +24,7 @@ pub(crate) struct Writer {
     /// Whether the transaction may be stuck: it waits for I/O, or its state is hidden from us.
     pub(crate) is_in_doubt: bool,
     pub(crate) is_committing: bool,
-    /// A sentence that describes the transaction's wait for a lock or a standby. `None` if it is
-    /// not waiting, or only waits for another delivery of the same message.
+    /// A sentence that describes the transaction's wait for a lock or a standby, if it is waiting.
     pub(crate) wait: Option<String>,
 }
 

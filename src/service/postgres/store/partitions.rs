@@ -6,7 +6,7 @@ use serde::Deserialize;
 use uuid::Uuid;
 
 use crate::service::{
-    inbox::{Expiry, Inbox, Partition, PartitionRow, QualifiedName, Stage},
+    inbox::{Expiry, Inbox, Partition, PartitionRow, QualifiedName, Stage, Stuck},
     plan::{Conditions, expiry_after_run},
     postgres::{Sql, sql},
 };
@@ -97,6 +97,16 @@ pub(crate) fn set_expiry_sql(
     sql!(
         "update inboxd.partitions set expiry = {expiry} where {row}",
         expiry = expiry.as_ref().map(Sql::json),
+        row = row_condition_sql(inbox, partition)
+    )
+}
+
+/// Replaces only this part of the expiry, because a hold may have changed the rest meanwhile.
+pub(crate) fn set_stuck_sql(inbox: &Inbox, partition: &QualifiedName, stuck: Option<Stuck>) -> Sql {
+    sql!(
+        "update inboxd.partitions set expiry = expiry || jsonb_build_object('stuck', {stuck}::jsonb)
+         where {row}",
+        stuck = Sql::json(&stuck),
         row = row_condition_sql(inbox, partition)
     )
 }
