@@ -13,7 +13,7 @@ mod set_up;
 mod watchdog;
 mod web_ui;
 mod webhook;
-mod webhook_receiver;
+mod webhook_client;
 
 pub(crate) use self::{
     http::LocalAccess,

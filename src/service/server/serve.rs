@@ -15,7 +15,7 @@ use super::{
     managed_database::ManagedDatabase,
     scheduler,
     webhook::Webhook,
-    webhook_receiver::Receiver,
+    webhook_client::WebhookClient,
 };
 use crate::service::{config::Config, run::Context};
 
@@ -38,7 +38,12 @@ pub(crate) async fn serve(
         tokens: config.http.load_tokens(&config.variables)?,
         local: local_access,
     };
-    let receiver = config.webhook.url.clone().map(Receiver::new).transpose()?;
+    let client = config
+        .webhook
+        .url
+        .clone()
+        .map(WebhookClient::new)
+        .transpose()?;
     let listener = bind(config.http.listen).await?;
     tracing::info!(
         http = %listener.local_addr()?,
@@ -56,9 +61,9 @@ pub(crate) async fn serve(
         context.stop = stop.clone();
         // One post is enough to test the receiver, however many databases there are.
         let makes_first_post = databases.is_empty();
-        let webhook = receiver
+        let webhook = client
             .clone()
-            .map(|receiver| Webhook::new(receiver, config.observer.interval(), makes_first_post));
+            .map(|client| Webhook::new(client, config.observer.interval(), makes_first_post));
         let (database, workers) = ManagedDatabase::new(context, config, webhook);
         workers.spawn(&mut tasks, init_mode);
         databases.push(database);
@@ -77,7 +82,12 @@ pub(crate) async fn serve(
 /// service usually has it.
 pub(crate) fn configuration_errors(config: &Config) -> Vec<anyhow::Error> {
     let tokens = config.http.load_tokens(&config.variables);
-    let webhook = config.webhook.url.clone().map(Receiver::new).transpose();
+    let webhook = config
+        .webhook
+        .url
+        .clone()
+        .map(WebhookClient::new)
+        .transpose();
     let address = UdpSocket::bind((config.http.listen.ip(), 0));
     let errors = [
         tokens.err(),

@@ -2,7 +2,8 @@
 //!
 //! If several inboxd processes run, the holder of an advisory lock posts. The last post is stored
 //! in the database, so that a restart does not repeat it. A repeated post is better than none, so
-//! every process posts once it has been unable to try the lock for a minute.
+//! every process posts once it has been unable to try the lock for a minute. A process whose post
+//! has failed leaves the lock to the others until one of its own posts has arrived.
 
 use std::{sync::Arc, time::Duration};
 
@@ -13,13 +14,15 @@ use tokio::{
 };
 use tracing::Instrument;
 
-use super::webhook_receiver::{Failure, Receiver};
+use super::webhook_client::{Failure, WebhookClient};
 use crate::clock;
 use crate::service::{
     error::Result,
     format,
     health::{Problem, ProblemKind, Snapshot, Status},
-    postgres::{Database, Session, Store, store::webhooks, webhook_lock::WebhookLock},
+    postgres::{
+        Database, Session, Store, advisory_locks, store::webhooks, webhook_lock::WebhookLock,
+    },
 };
 
 /// Keeps database queries short, so that they do not delay the next health check.
@@ -35,6 +38,9 @@ const LOCK_EXPIRES_AFTER: Duration = Duration::from_secs(40);
 /// After an outage of this length, a process no longer assumes that the lock's holder is alive.
 const LASTING_OUTAGE: Duration = Duration::from_secs(60);
 
+/// Stored in place of a failed post. It matches no status, so the next holder of the lock posts.
+const UNDELIVERED: &str = "undelivered";
+
 /// The posts about one database.
 pub(super) struct Webhook {
     lock: WebhookLock,
@@ -49,14 +55,14 @@ pub(super) struct Webhook {
 /// The last post, and whether this process is the one that posts. Both are kept during a database
 /// outage, so the same process posts the outage and its end.
 struct PostLog {
-    receiver: Receiver,
+    client: WebhookClient,
     makes_first_post: bool,
     is_responsible: bool,
     /// When the database last said who is responsible.
     synchronized_at: Instant,
     /// The health status of the last post. `None` if the receiver is still owed its first post.
     posted: Option<String>,
-    /// True if this process has sent a post that is not yet recorded in the database.
+    /// True if `posted` is not yet recorded in the database.
     is_unsaved: bool,
     /// When the last post failed. `None` if it was delivered.
     failed_at: Option<Instant>,
@@ -67,17 +73,17 @@ impl Webhook {
     /// With `makes_first_post`, a receiver that is new to the database gets a post even if all is
     /// well. A wrong URL then shows at the installation, and not during the first incident.
     pub(super) fn new(
-        receiver: Receiver,
+        client: WebhookClient,
         check_interval: Duration,
         makes_first_post: bool,
     ) -> Self {
         let lock = WebhookLock {
-            receiver_id: receiver.id(),
+            receiver_id: client.id(),
             idle_timeout: check_interval + LOCK_EXPIRES_AFTER,
         };
         let (problem_sender, problem) = watch::channel(None);
         let log = PostLog {
-            receiver,
+            client,
             makes_first_post,
             // Until the lock can be tried, this process posts. So an outage at startup is reported.
             is_responsible: true,
@@ -111,7 +117,7 @@ impl Webhook {
         let status = status_text(snapshot);
 
         // The process that has posted an outage posts its end, before another one can take over.
-        let must_follow_up = log.is_unsaved && !log.has_posted(&status);
+        let must_follow_up = log.is_unsaved && !log.has_posted(&status) && log.failed_at.is_none();
         if !must_follow_up && let Some(session) = session {
             // Errors are ignored, because the health check reports them.
             let _ = timeout(DATABASE_TIMEOUT, log.synchronize(session, self.lock)).await;
@@ -134,6 +140,9 @@ impl Webhook {
 
     /// Moves the webhook's lock to the health check's new session, if this process has the lock.
     pub(super) async fn hand_over_lock(&self, old: &mut Session, new: &mut Session) -> Result<()> {
+        if self.problem.borrow().is_some() {
+            return Ok(());
+        }
         self.lock.hand_over(old, new).await
     }
 
@@ -156,7 +165,7 @@ impl PostLog {
     ///    process is responsible. Only a delivered post can end this process's warning.
     /// 3. Otherwise the responsible process posts a status that differs from the last post.
     fn is_post_due(&self, status: &str) -> bool {
-        if self.receiver.is_busy() {
+        if self.client.is_receiver_busy() {
             return false;
         }
         match self.failed_at {
@@ -165,11 +174,17 @@ impl PostLog {
         }
     }
 
-    /// Tries to become the process that posts. Saves this process's last post if it is unsaved, and
-    /// otherwise loads the last post, which another process may have sent.
+    /// Tries to become the process that posts, unless its posts fail. Saves this process's last
+    /// post if it is unsaved, and otherwise loads the last post, which may be another process's.
     async fn synchronize(&mut self, session: &mut Session, lock: WebhookLock) -> Result<()> {
         let id = lock.receiver_id;
-        let has_lock = lock.try_acquire(session).await?;
+        let has_lock = if self.failed_at.is_some() {
+            // Each earlier call has taken the lock once more.
+            advisory_locks::release_all(session).await?;
+            false
+        } else {
+            lock.try_acquire(session).await?
+        };
 
         let mut store = Store::open(session).await?;
         if self.is_unsaved
@@ -192,6 +207,8 @@ impl PostLog {
     fn note_delivery(&mut self, status: String) {
         self.posted = Some(status);
         self.is_unsaved = true;
+        // Until this post is saved, only this process knows whether it needs a follow-up.
+        self.is_responsible = true;
         self.problem.send_replace(None);
         if self.failed_at.take().is_some() {
             tracing::info!("the webhook works again");
@@ -204,7 +221,11 @@ impl PostLog {
             problem.since = earlier.since;
         }
         self.problem.send_replace(Some(problem));
-        self.failed_at = Some(Instant::now());
+        // Storing this after every failure would make another process repeat its post each minute.
+        if self.failed_at.replace(Instant::now()).is_none() {
+            self.posted = Some(UNDELIVERED.into());
+            self.is_unsaved = true;
+        }
         tracing::warn!(error = %failure, "could not post to the webhook");
     }
 }
@@ -262,8 +283,8 @@ fn failed_post_problem(failure: &Failure) -> Problem {
 
 async fn post_and_remember(mut log: OwnedMutexGuard<PostLog>, body: Value, status: String) {
     let result = match log.failed_at {
-        Some(_) => log.receiver.post(&body).await,
-        None => log.receiver.post_with_retries(&body).await,
+        Some(_) => log.client.post(&body).await,
+        None => log.client.post_with_retries(&body).await,
     };
     match result {
         Ok(()) => log.note_delivery(status),

@@ -10,8 +10,8 @@ use crate::support::{
 };
 
 /// It concerns only tomorrow, so a test insert at that moment causes no post of its own.
-const BREAK: &str = "create unique index mine on inbox_2027_03_02 (topic)";
-const CURE: &str = "drop index mine";
+pub(super) const BREAK: &str = "create unique index mine on inbox_2027_03_02 (topic)";
+pub(super) const CURE: &str = "drop index mine";
 
 pub(crate) struct Receiver {
     pub(crate) config: String,

@@ -23,13 +23,18 @@ use tokio::{
     time::{Instant, sleep},
 };
 
+use super::webhook::{BREAK, CURE};
 use crate::support::{Service, eventually, free_port, scenario::Scenario, shards::Shards};
 
 const SECRET: &str = "hunter2";
 const STRICT: &str = "/healthz?fail_on=warning";
+const HEALTHY_IS_POSTED: &str = "select from inboxd.webhooks where verdict = 'healthy'";
 
 /// A status code, and the headers of a response.
 type Answer = (u16, &'static [(&'static str, &'static str)]);
+
+/// A failure after which the next attempt comes in a minute, without the quick retries.
+const DOWN: Answer = (404, &[("retry-after", "1")]);
 
 /// A receiver whose answer can be changed. The path `/moved` always answers 200.
 struct Endpoint {
@@ -71,6 +76,10 @@ impl Endpoint {
         };
         tokio::spawn(axum::serve(listener, Router::new().fallback(respond)).into_future());
         endpoint
+    }
+
+    fn fail(&self) {
+        *self.answer.lock().unwrap() = DOWN;
     }
 
     fn repair(&self) {
@@ -143,13 +152,15 @@ async fn assert_not_in_the_history(scenario: &Scenario) {
 }
 
 #[tokio::test]
-async fn only_the_replica_whose_post_has_failed_warns() {
+async fn another_replica_takes_a_failed_post_over_and_does_not_warn() {
     let scenario = Scenario::inbox().await;
     let endpoint = Endpoint::answering((429, &[("retry-after", "600")])).await;
     let poster = serve(&scenario, &endpoint.url);
     expect_warning(&poster, "429 Too Many Requests").await;
 
+    endpoint.repair();
     let other = serve(&scenario, &endpoint.url);
+    scenario.wait_for(HEALTHY_IS_POSTED).await;
     for service in [&other, &other, &other, &poster] {
         let now = scenario.server.clock.now();
         service.status_after("/observed_at", now).await;
@@ -158,7 +169,7 @@ async fn only_the_replica_whose_post_has_failed_warns() {
     assert_eq!(poster.send("GET", STRICT).await.status(), 503);
     assert_not_in_the_history(&scenario).await;
 
-    let [post] = &endpoint.received()[..] else {
+    let [_failed, post] = &endpoint.received()[..] else {
         panic!("Retry-After has not ended the retries");
     };
     let agent = concat!("inboxd/", env!("CARGO_PKG_VERSION"));
@@ -206,6 +217,7 @@ async fn ten_databases_get_one_first_post_and_a_restart_gets_none() {
 }
 
 /// Starts a TLS server whose certificate no client accepts, and returns its URL.
+#[expect(deprecated, reason = "Cargo.toml says why ring stays")]
 fn start_untrusted_server() -> String {
     // Any 32 bytes after this header are an Ed25519 key.
     let header = b"\x30\x2e\x02\x01\x00\x30\x05\x06\x03\x2b\x65\x70\x04\x22\x04\x20";
@@ -277,4 +289,92 @@ async fn each_failure_of_the_receiver_is_a_warning_until_a_post_arrives() {
         warn(circle.url.clone(), "too often"),
     );
     assert_not_in_the_history(&scenario).await;
+}
+
+#[tokio::test]
+async fn a_restart_does_not_forget_a_failed_post() {
+    let scenario = Scenario::inbox().await;
+    let endpoint = Endpoint::answering((200, &[])).await;
+    let service = serve(&scenario, &endpoint.url);
+    scenario.wait_for(HEALTHY_IS_POSTED).await;
+    endpoint.fail();
+    scenario.app.execute(BREAK).await;
+    scenario
+        .wait_for("select from inboxd.webhooks where verdict <> 'healthy'")
+        .await;
+    scenario.app.execute(CURE).await;
+    drop(service);
+
+    expect_warning(&serve(&scenario, &endpoint.url), "404 Not Found").await;
+    endpoint.repair();
+    let _service = serve(&scenario, &endpoint.url);
+    scenario.wait_for(HEALTHY_IS_POSTED).await;
+}
+
+async fn a_receiver_that_returns_gets_the_current_status_from_each_replica(outage: Duration) {
+    let scenario = Scenario::inbox().await;
+    let endpoint = Endpoint::answering(DOWN).await;
+    scenario.app.execute(BREAK).await;
+    let replicas = [(); 2].map(|()| serve(&scenario, &endpoint.url));
+    eventually("both replicas have failed", async || {
+        endpoint.received().get(1).cloned()
+    })
+    .await;
+    scenario.app.execute(CURE).await;
+    sleep(outage).await;
+
+    endpoint.repair();
+    let failed = endpoint.received().len();
+    for replica in &replicas {
+        wait_for_probe(replica, 200).await;
+    }
+    let later = scenario.server.clock.now() + TimeDelta::seconds(3);
+    for replica in &replicas {
+        replica.status_after("/observed_at", later).await;
+    }
+    let delivered = endpoint.received().split_off(failed);
+    assert!((1..=2).contains(&delivered.len()), "{}", delivered.len());
+    for post in delivered {
+        assert!(post.body.contains(r#""problems":[]"#), "{}", post.body);
+    }
+}
+
+async fn a_replica_that_is_cut_off_makes_the_other_post_only_once(outage: Duration) {
+    let scenario = Scenario::inbox().await;
+    let endpoint = Endpoint::answering((200, &[])).await;
+    let proxy = Endpoint::answering((200, &[])).await;
+    let program = scenario.inboxd(&["serve"]).config(&config(&endpoint.url));
+    let _cut_off = program
+        .env("HTTP_PROXY", &proxy.url)
+        .env("NO_PROXY", "example.org")
+        .start();
+    scenario.wait_for(HEALTHY_IS_POSTED).await;
+    let other = serve(&scenario, &endpoint.url);
+    other.wait_for_status("healthy").await;
+
+    proxy.fail();
+    scenario.app.execute(BREAK).await;
+    let post = eventually("the other replica posts", async || {
+        endpoint.received().pop()
+    })
+    .await;
+    assert!(post.body.contains(r#""status":"failing""#), "{}", post.body);
+    sleep(outage).await;
+    eventually("a second failure", async || {
+        proxy.received().get(2).cloned()
+    })
+    .await;
+    assert_eq!(endpoint.received().len(), 1);
+}
+
+/// `OUTAGE_SECONDS=300` runs it at full length.
+#[tokio::test]
+#[ignore = "slow"]
+async fn two_replicas_do_not_repeat_their_posts_because_of_an_outage() {
+    let seconds = std::env::var("OUTAGE_SECONDS").map_or(75, |text| text.parse().unwrap());
+    let outage = Duration::from_secs(seconds);
+    tokio::join!(
+        a_receiver_that_returns_gets_the_current_status_from_each_replica(outage),
+        a_replica_that_is_cut_off_makes_the_other_post_only_once(outage),
+    );
 }

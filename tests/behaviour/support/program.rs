@@ -246,6 +246,7 @@ impl Service {
     /// A request to the service, such as `("GET", "/livez")`.
     pub(crate) fn request(&self, method: &str, path: &str) -> reqwest::RequestBuilder {
         // reqwest wants one even for plain HTTP. All but the first call do nothing.
+        #[expect(deprecated, reason = "Cargo.toml says why ring stays")]
         let _ = rustls::crypto::ring::default_provider().install_default();
         // Loading the system's certificates would take longer than the request.
         let client = reqwest::Client::builder()

@@ -27,9 +27,9 @@ const RETRIES: ExponentialBuilder = ExponentialBuilder::new()
 /// A receiver cannot hold alarms back for longer than this.
 const MAX_RETRY_AFTER: Duration = Duration::from_secs(600);
 
-/// The receiver of the posts. All databases share it.
+/// Sends the posts. All databases share it.
 #[derive(Clone)]
-pub(super) struct Receiver {
+pub(super) struct WebhookClient {
     url: SecretString,
     client: reqwest::Client,
     /// The end of the wait that the receiver has asked for with `Retry-After`.
@@ -57,9 +57,10 @@ pub(super) enum Failure {
     NoResponse,
 }
 
-impl Receiver {
+impl WebhookClient {
     pub(super) fn new(url: SecretString) -> reqwest::Result<Self> {
         // Ignore the error: it only means that a TLS crypto provider is already installed.
+        #[expect(deprecated, reason = "Cargo.toml says why ring stays")]
         let _ = rustls::crypto::ring::default_provider().install_default();
         let client = reqwest::Client::builder()
             .user_agent(USER_AGENT)
@@ -83,14 +84,14 @@ impl Receiver {
     }
 
     /// Whether the receiver has asked not to get a post now.
-    pub(super) fn is_busy(&self) -> bool {
+    pub(super) fn is_receiver_busy(&self) -> bool {
         Instant::now() < *self.busy_until.borrow()
     }
 
     /// Repeats a failed post, unless its answer has the header `Retry-After`.
     pub(super) async fn post_with_retries(&self, body: &Value) -> Result<(), Failure> {
         let post = || self.post(body);
-        post.retry(RETRIES).when(|_| !self.is_busy()).await
+        post.retry(RETRIES).when(|_| !self.is_receiver_busy()).await
     }
 
     pub(super) async fn post(&self, body: &Value) -> Result<(), Failure> {
