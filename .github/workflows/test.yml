@@ -3,6 +3,10 @@ on:
   push: { branches: [main] }
   pull_request:
   workflow_call:
+    inputs:
+      full:
+        description: Run all tests that a release needs, instead of those of CI
+        type: boolean
 permissions:
   contents: read
 
@@ -13,7 +17,7 @@ jobs:
       image: rust:1.95-bookworm
       # The tests kill servers, which leaves orphaned processes and shared memory behind.
       options: --init --shm-size=1g
-    timeout-minutes: 90
+    timeout-minutes: ${{ inputs.full && 300 || 90 }}
     steps:
       - uses: actions/checkout@v4
       # The image has neither clippy nor rustfmt.
@@ -26,7 +30,7 @@ jobs:
         with: { init-shell: none }
       # Runs tests/quick first. For the other tests, it installs Java and Maven from Debian, Go from
       # conda-forge, and Kafka from Maven Central.
-      - run: .ci/run
+      - run: ${{ inputs.full && 'tests/all --release' || '.ci/run' }}
 
   quick:
     strategy:

@@ -183,6 +183,8 @@ impl Database {
         let version = self.major_version().await;
         let is_older = version < since_version;
         if is_older {
+            // `tests/check-not-run` expects one line for each case.
+            let feature = feature.replace('\n', " ");
             let note = format!(
                 "NOT RUN  on PostgreSQL {version}, a case with {feature}: needs {since_version}\n"
             );
