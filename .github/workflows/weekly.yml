@@ -1,4 +1,4 @@
-# The full suite, including the parts for which `.ci/run` has no time.
+# The tests of a release, and the checks that depend on what other people have published.
 name: weekly
 on:
   schedule:
@@ -8,17 +8,29 @@ permissions:
   contents: read
 
 jobs:
-  all:
+  test:
+    uses: ./.github/workflows/test.yml
+    with: { full: true }
+
+  dependencies:
+    strategy:
+      fail-fast: false
+      matrix:
+        check: [newest, oldest-rust, advisories]
     runs-on: ubuntu-24.04
     container:
       image: rust:1.95-bookworm
       options: --init --shm-size=1g
-    timeout-minutes: 240
+    timeout-minutes: 90
+    env:
+      # The newest crates may need a later Rust than that of rust-toolchain.toml.
+      RUSTUP_TOOLCHAIN: stable
     steps:
       - uses: actions/checkout@v4
-      - run: rustup toolchain install
+      - run: rustup toolchain install stable
       - uses: actions/setup-node@v4
         with: { node-version: 20 }
       - uses: mamba-org/setup-micromamba@v2
         with: { init-shell: none }
-      - run: tests/all
+      - run: tests/setup ci
+      - run: tests/dependencies ${{ matrix.check }}
