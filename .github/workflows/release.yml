@@ -1,7 +1,9 @@
 # A tag such as v1.2.3 publishes the archives, the image and the chart. See CONTRIBUTING.md.
+# A run that is started by hand is a rehearsal, even on a tag: it builds them and publishes nothing.
 name: release
 on:
   push: { tags: ["v[0-9]*"] }
+  workflow_dispatch:
 permissions:
   contents: read
 defaults:
@@ -15,18 +17,47 @@ jobs:
       image: ${{ steps.names.outputs.image }}
     steps:
       - uses: actions/checkout@v4
-      - name: Cargo.toml and CHANGELOG.md have the version of the tag
-        id: names
+      - id: names
+        env:
+          TAG: ${{ github.event_name == 'push' && github.ref_name || '' }}
         run: |
-          version=${GITHUB_REF_NAME#v}
-          grep -Fx "version = \"$version\"" Cargo.toml
-          grep -F "## $version, " CHANGELOG.md
+          version=$(deploy/prepare-release version "$TAG")
           echo "version=$version" >>"$GITHUB_OUTPUT"
           echo "image=ghcr.io/${GITHUB_REPOSITORY,,}" >>"$GITHUB_OUTPUT"
 
   test:
     needs: version
     uses: ./.github/workflows/test.yml
+    with: { full: true }
+
+  crate:
+    needs: version
+    runs-on: ubuntu-24.04
+    timeout-minutes: 30
+    steps:
+      - uses: actions/checkout@v4
+      - run: rustup toolchain install
+      - run: tests/setup build
+      - run: cargo package --locked --all-features
+
+  chart-and-notes:
+    needs: version
+    runs-on: ubuntu-24.04
+    env:
+      IMAGE: ${{ needs.version.outputs.image }}
+      VERSION: ${{ needs.version.outputs.version }}
+    steps:
+      - uses: actions/checkout@v4
+      - run: |
+          url=$GITHUB_SERVER_URL/$GITHUB_REPOSITORY
+          deploy/prepare-release chart "$VERSION" "$IMAGE"
+          deploy/prepare-release notes "$VERSION" "$IMAGE" "$url" >notes.md
+      - uses: actions/upload-artifact@v4
+        with:
+          name: chart-and-notes
+          path: |
+            inboxd-*.tgz
+            notes.md
 
   archive:
     needs: version
@@ -59,7 +90,7 @@ jobs:
           if-no-files-found: error
 
   image:
-    needs: [version, test, archive]
+    needs: [version, test, crate, chart-and-notes, archive]
     strategy:
       matrix:
         include:
@@ -77,13 +108,15 @@ jobs:
           docker build --file deploy/Dockerfile --tag "$TAG-$ARCH" \
             --label "org.opencontainers.image.source=$GITHUB_SERVER_URL/$GITHUB_REPOSITORY" .
           docker run --rm "$TAG-$ARCH" --version
-      - env:
+      - if: github.event_name == 'push'
+        env:
           GH_TOKEN: ${{ github.token }}
         run: |
           docker login ghcr.io --username "$GITHUB_ACTOR" --password-stdin <<<"$GH_TOKEN"
           docker push "$TAG-$ARCH"
 
   publish:
+    if: github.event_name == 'push'
     needs: [version, image]
     runs-on: ubuntu-24.04
     permissions: { contents: write, packages: write }
@@ -101,13 +134,10 @@ jobs:
           docker buildx imagetools create --tag "$IMAGE:$VERSION" "$IMAGE:$VERSION"-{amd64,arm64}
       - name: The chart, with that image
         run: |
-          sed -i "s|^  repository: .*|  repository: $IMAGE|" deploy/helm/inboxd/values.yaml
-          helm package deploy/helm/inboxd
           helm registry login ghcr.io --username "$GITHUB_ACTOR" --password-stdin <<<"$GH_TOKEN"
-          helm push "inboxd-$VERSION.tgz" "oci://${IMAGE%/*}/charts"
-      - name: The archives, with this version's part of the changelog
+          helm push "dist/inboxd-$VERSION.tgz" "oci://${IMAGE%/*}/charts"
+      - name: The archives, with the release notes
         run: |
-          awk -v title="$VERSION," '/^## / { ours = $2 == title; next } ours' CHANGELOG.md >notes.md
-          flags=(--verify-tag --title "inboxd $VERSION" --notes-file notes.md)
+          flags=(--verify-tag --title "inboxd $VERSION" --notes-file dist/notes.md)
           if [[ $VERSION == *-* ]]; then flags+=(--prerelease); fi
-          gh release create "$GITHUB_REF_NAME" "${flags[@]}" dist/*
+          gh release create "$GITHUB_REF_NAME" "${flags[@]}" dist/*.tar.gz*

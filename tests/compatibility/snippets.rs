@@ -233,7 +233,11 @@ fn runner(language: &str, snippet: String) -> (&'static str, String) {
             "bash -c 'cat >inboxd.toml; inboxd plan --config inboxd.toml'",
             snippet,
         ),
-        "toml" => (DEPENDENCY, snippet.replace("../inboxd", ROOT)),
+        "toml" => {
+            // The docs of a release name its version before that is published.
+            let patch = format!("\n[patch.crates-io]\ninboxd.path = {ROOT:?}\n");
+            (DEPENDENCY, snippet.replace("../inboxd", ROOT) + &patch)
+        }
         other => panic!("nothing here runs {other:?}: {snippet}"),
     }
 }

@@ -165,6 +165,13 @@ class Helm(DeploymentTest):
         chart = yaml.safe_load((CHART / "Chart.yaml").read_text())
         self.assertEqual([chart["version"], chart["appVersion"]], [VERSION, VERSION])
 
+    def test_a_released_chart_deploys_the_image_of_its_tag_whatever_its_source_says(self):
+        run(DEPLOY / "prepare-release", "chart", "9.8.7", "example.org/inboxd", cwd=self.folder)
+        objects = self.render_chart(self.folder / "inboxd-9.8.7.tgz")
+        images = [pod_of(item)["containers"][0]["image"]
+                  for (kind, _), item in objects.items() if kind in ("Deployment", "Job")]
+        self.assertEqual(images, ["example.org/inboxd:9.8.7"] * 2)
+
     def test_the_service_and_the_job_both_get_the_options_for_pods(self):
         objects, values = self.render(ALL_OPTIONS), yaml.safe_load(VALUES.read_text())
         for workload, mesh in [(objects["Deployment", "inboxd"], "on"),
