@@ -1,6 +1,9 @@
 spring:
   datasource:
     url: ${JDBC_DATABASE_URL}
+    # Lets the server end a transaction that this consumer has abandoned, whose locks would block
+    # the retry. Behind a pooler in transaction mode, set this limit with `alter role` instead.
+    hikari.connection-init-sql: set idle_in_transaction_session_timeout = '15s'
   jackson:
     # Otherwise an order of 9.99 cents would be billed as 9.
     deserialization.accept-float-as-int: false
