@@ -289,7 +289,8 @@ impl Blocker {
             Some(_) if self.is_inboxd() => choices.into(),
             Some(pid) => format!(
                 "{choices}. To end that session and roll back its work, run \
-                 `select pg_terminate_backend({pid})`"
+                 `select pg_terminate_backend({pid})`. Never end a session whose wait event is \
+                 SyncRep, because a failover could then lose its commit"
             ),
             None => format!(
                 "{choices}. Its owner can end it with `commit prepared` or `rollback prepared`"
