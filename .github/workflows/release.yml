@@ -17,6 +17,8 @@ jobs:
       image: ${{ steps.names.outputs.image }}
     steps:
       - uses: actions/checkout@v4
+      - if: github.event_name == 'push'
+        run: deploy/prepare-release unpublished
       - id: names
         env:
           TAG: ${{ github.event_name == 'push' && github.ref_name || '' }}
