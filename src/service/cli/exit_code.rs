@@ -1,7 +1,7 @@
 //! The exit codes. `inboxd status` follows the convention of Nagios monitoring plugins.
 
 use crate::service::{
-    health::{ProblemKind, Snapshot, Status},
+    health::{Problem, ProblemKind, Snapshot, Status},
     inbox::Day,
     plan::{Action, Phase, Step},
     postgres::RunRecord,
@@ -40,7 +40,8 @@ pub(super) fn of_init(run: &RunRecord, snapshot: &Snapshot) -> u8 {
 /// `inboxd adopt` fails like `inboxd init`, but only shows a loss of messages. A test suite repeats
 /// the command after it has truncated the table.
 pub(super) fn of_adoption(run: &RunRecord, snapshot: &Snapshot) -> u8 {
-    let is_failing = failures_of_setup(snapshot).any(|kind| kind != ProblemKind::LostPartition);
+    let is_failing =
+        failures_of_setup(snapshot).any(|problem| problem.kind != ProblemKind::LostPartition);
     error_if(is_failing || is_incomplete(run, snapshot))
 }
 
@@ -60,18 +61,17 @@ fn error_if(has_failed: bool) -> u8 {
 }
 
 /// The failing problems, except blockages. One check cannot tell those from a short wait.
-fn failures(snapshot: &Snapshot) -> impl Iterator<Item = ProblemKind> {
+fn failures(snapshot: &Snapshot) -> impl Iterator<Item = &Problem> {
     snapshot
         .problems
         .iter()
         .filter(|problem| problem.severity == Status::Failing)
-        .map(|problem| problem.kind)
-        .filter(|kind| !ProblemKind::BLOCKAGES.contains(kind))
+        .filter(|problem| !ProblemKind::BLOCKAGES.contains(&problem.kind))
 }
 
 /// The [`failures`], except stuck removals. Those must not stop a deployment that waits for `init`.
-fn failures_of_setup(snapshot: &Snapshot) -> impl Iterator<Item = ProblemKind> {
-    failures(snapshot).filter(|kind| !ProblemKind::REMOVALS.contains(kind))
+fn failures_of_setup(snapshot: &Snapshot) -> impl Iterator<Item = &Problem> {
+    failures(snapshot).filter(|problem| !problem.is_stuck_removal())
 }
 
 fn is_incomplete(run: &RunRecord, snapshot: &Snapshot) -> bool {

@@ -175,15 +175,6 @@ async fn show_partitions(context: &Context) -> Result<Output> {
 async fn show_history(context: &Context, limit: u32) -> Result<Output> {
     let before_id = None;
     let events = history::events(context, before_id, limit).await?;
-    // A former inbox still has its history, and a new one may have none.
-    if let Some(name) = &context.scope.only
-        && !events.iter().any(|event| event.inboxes.contains(name))
-    {
-        let observation = context
-            .observe(&mut context.database.connect().await?)
-            .await?;
-        observation.require_inbox(&context.scope)?;
-    }
     Output::new(&events, texts::history(&events, terminal_width()))
 }
 

@@ -83,7 +83,8 @@ pub(super) fn warn_about_unknown_variables(config: &Config) {
             && !known.contains(name)
         {
             tracing::warn!(
-                "the environment variable {name} is not a setting of inboxd, and is ignored"
+                "the environment variable {name} is not a setting of inboxd, and is ignored. \
+                 docs/reference.md lists the settings"
             );
         }
     }

@@ -9,7 +9,7 @@ use clap::{
 };
 
 use super::arguments::Arguments;
-use crate::service::{config::redact, format};
+use crate::service::{config::redact, duration, format};
 
 const DATABASE_TIP: &str =
     "name the database with DATABASE_URL=postgres://user:password@host:port/database";
@@ -33,7 +33,7 @@ const GUESSES: &[(&[&str], &str)] = &[
         "to start the service, run `inboxd serve`",
     ),
     (
-        &["health", "check", "list", "ls", "inboxes"],
+        &["health", "check", "list", "ls", "inboxes", "show"],
         "to list the inboxes with their health status, run `inboxd status`. To check a \
          configuration, run `inboxd plan`",
     ),
@@ -55,9 +55,18 @@ const GUESSES: &[(&[&str], &str)] = &[
          `inboxd status` shows the last run, and the web UI also shows the next one",
     ),
     (
-        &["retention", "drop", "prune", "purge", "cleanup"],
+        &[
+            "retention",
+            "drop",
+            "drop-partition",
+            "delete",
+            "remove",
+            "prune",
+            "purge",
+            "cleanup",
+        ],
         "`inboxd policy --retention 7d` sets when partitions expire, and `inboxd run` removes \
-         those that are due",
+         those that are due. `inboxd unmanage` stops maintaining an inbox",
     ),
     (
         &["find", "lookup", "search"],
@@ -71,6 +80,14 @@ const GUESSES: &[(&[&str], &str)] = &[
     (
         &["token", "--token", "--admin-token"],
         "set a token for the HTTP API with INBOXD_ADMIN_TOKEN or INBOXD_READ_TOKEN",
+    ),
+    (
+        &["set", "update"],
+        "to change the settings of an inbox, see `inboxd policy --help`",
+    ),
+    (
+        &["maintain", "maintenance"],
+        "to start a maintenance run, use `inboxd run`",
     ),
     (&["log", "logs"], "to list events, run `inboxd history`"),
     (
@@ -147,6 +164,9 @@ fn tip_for_value(command: &clap::Command, value: &str) -> Option<String> {
     let name = command.get_name();
     if name == "adopt" && value == "undo" {
         return Some("write `inboxd adopt --undo`".into());
+    }
+    if name == "pause" && duration::parse(value).is_err() {
+        return Some("a pause applies to all inboxes: write `inboxd pause --for 2h`".into());
     }
     let flag = ["inbox", "for"]
         .into_iter()

@@ -16,9 +16,20 @@ pub(crate) async fn events(
 ) -> Result<Vec<Event>> {
     let mut session = context.database.connect().await?;
     let mut store = Store::open(&mut session).await?;
-    store
-        .events(context.scope.only.as_ref(), before_id, limit)
-        .await
+    let inbox = context.scope.only.as_ref();
+    let events = store.events(inbox, before_id, limit).await?;
+
+    // A misspelt name is an error. A former inbox still has events, and a new one may have none.
+    if let Some(name) = inbox
+        && before_id.is_none()
+        && !events.iter().any(|event| event.inboxes.contains(name))
+    {
+        context
+            .observe(&mut session)
+            .await?
+            .require_inbox(&context.scope)?;
+    }
+    Ok(events)
 }
 
 /// Returns the latest runs that had something to do. Older runs appear only as history events.

@@ -138,7 +138,13 @@ async fn kept_partitions(
     for inbox in &observation.inboxes {
         // Only the stored condition can be evaluated, and it says nothing about a new one.
         let stored = inbox.parent.stored_policy();
-        if stored.is_some_and(|stored| stored.policy.keep_while != inbox.policy().keep_while) {
+        let stored = stored.and_then(|stored| stored.policy.keep_while);
+        if inbox.policy().keep_while.is_some() && inbox.policy().keep_while != stored {
+            tracing::warn!(
+                "the new keep_while condition of {} is neither checked nor evaluated until it is \
+                 stored",
+                inbox.name()
+            );
             continue;
         }
         for partition in inbox.attached() {

@@ -3,7 +3,7 @@
 
 use chrono::{DateTime, TimeDelta, Utc};
 
-use super::{Problem, ProblemKind, Status, overdue, remedies};
+use super::{Problem, ProblemKind, overdue, remedies};
 use crate::service::{
     error::{Error, ErrorKind},
     format::{count, date, rounded, time},
@@ -322,7 +322,7 @@ impl<'a> DueSteps<'a> {
     /// The wait for a standby explains a failed removal, but must not hide one that stays stuck.
     fn removal_problem(&self) -> Option<Problem> {
         match self.blocked_removal_problem() {
-            Some(stuck) if stuck.severity == Status::Failing => Some(stuck),
+            Some(blocked) if blocked.is_stuck_removal() => Some(blocked),
             blocked => self.postponed_removals_problem().or(blocked),
         }
     }
@@ -390,6 +390,9 @@ impl<'a> DueSteps<'a> {
             ErrorKind::UnfinishedWork => {
                 "Finish the work for the rows that match the keep_while condition, or delete those \
                  rows."
+            }
+            ErrorKind::InvalidData if self.inbox.policy().keep_while.is_some() => {
+                "Check whether the keep_while condition raises this error for one of the rows."
             }
             // No other kind of error has a remedy of its own.
             _ => REMOVE_CAUSE,

@@ -200,7 +200,8 @@ impl InboxView {
         self.mark_rates_unknown("Only `inboxd serve` counts messages.");
     }
 
-    /// Adds the partitions that are lost, and those that the next run would create or attach.
+    /// Adds the partitions that are lost, those that the next run would create or attach, and those
+    /// that a run has detached but not yet dropped.
     fn add_absent_partitions(
         &mut self,
         inbox: &Inbox,
@@ -225,6 +226,16 @@ impl InboxView {
                 && inbox.lost(now).all(|lost| lost.range != target.range)
             {
                 self.partitions.push(PartitionView::missing(target, inbox));
+            }
+        }
+        for partition in inbox.detached().filter(|partition| partition.is_removing()) {
+            let view = PartitionView::new(partition, inbox, statistics, observation);
+            if self
+                .partitions
+                .iter()
+                .all(|listed| listed.table != view.table)
+            {
+                self.partitions.push(view);
             }
         }
         self.partitions.sort_by_key(|partition| partition.from);

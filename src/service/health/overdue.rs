@@ -20,20 +20,21 @@ pub(super) fn problem(
     inboxd: &Command,
 ) -> Option<Problem> {
     let (rules, conditions) = (inbox.removal_rules(), observation.conditions());
-    let is_explained = |partition: &Partition| {
-        known
-            .iter()
-            .filter(|problem| problem.inboxes.is_empty() || problem.inboxes.contains(inbox.name()))
-            .any(|problem| explains(problem.kind, partition))
-    };
-    let overdue: Vec<&Partition> = inbox
-        .partitions
+    let known: Vec<&Problem> = known
         .iter()
-        .filter(|partition| {
-            overdue_at(partition, rules, conditions).is_some_and(|at| at < conditions.now)
-        })
-        .filter(|partition| !is_explained(partition))
+        .filter(|problem| problem.inboxes.is_empty() || problem.inboxes.contains(inbox.name()))
         .collect();
+    let is_unreported = |partition: &&Partition| {
+        // The problem with the obstacle is missing if the last run has not come to this removal.
+        if long_stuck_since(partition, inbox, conditions).is_some() {
+            return !known.iter().any(|problem| problem.is_stuck_removal());
+        }
+        overdue_at(partition, rules, conditions).is_some_and(|at| at < conditions.now)
+            && !known
+                .iter()
+                .any(|problem| explains(problem.kind, partition))
+    };
+    let overdue: Vec<&Partition> = inbox.partitions.iter().filter(is_unreported).collect();
 
     let oldest = overdue.first()?;
     let due_at = rules.expires_at(&oldest.as_if_closed())? + rules.delay;
@@ -61,14 +62,15 @@ pub(super) fn fail_if_long_stuck<'a>(
     inbox: &Inbox,
     observation: &Observation,
 ) -> Problem {
-    let stuck_since = |partition| long_stuck_since(partition, inbox, observation.conditions());
-    let Some(since) = partitions.into_iter().filter_map(stuck_since).min() else {
+    let first_stuck = partitions.into_iter().find_map(|partition| {
+        long_stuck_since(partition, inbox, observation.conditions()).zip(Some(&partition.name))
+    });
+    let Some((since, name)) = first_stuck else {
         return warning;
     };
     warning.severity = Status::Failing;
     warning.detail(format!(
-        "Removals from {} have been stuck since {}, so the disk will eventually fill.",
-        inbox.name(),
+        "The removal of {name} has been stuck since {}, so the disk will eventually fill.",
         format::time(since, observation.now)
     ))
 }
@@ -135,6 +137,17 @@ fn cause_and_remedy(
             "It has not been closed to inserts, so its retention period has not begun.".into(),
             format!("Run {run}, and fix the cause of any error that it reports."),
         ),
+        Some(at)
+            if at <= now
+                && partition
+                    .expiry
+                    .is_some_and(|expiry| expiry.stuck.is_some()) =>
+        {
+            (
+                "An earlier maintenance run was unable to remove it.".into(),
+                format!("Run {run}, which either removes it or names the obstacle."),
+            )
+        }
         Some(at) if at <= now => (
             "It is waiting for a scheduled maintenance run.".into(),
             format!(

@@ -102,10 +102,6 @@ pub(crate) enum ProblemKind {
 impl ProblemKind {
     /// The problems that `blockage_rule.rs` finds.
     pub(crate) const BLOCKAGES: [Self; 2] = [Self::Lock, Self::Stall];
-
-    /// The problems that are failing only if a removal has been stuck for a week.
-    pub(crate) const REMOVALS: [Self; 3] =
-        [Self::Removal, Self::ForeignKey, Self::OverduePartition];
 }
 
 /// A problem that a health check has found. A cause that affects several inboxes is reported as one
@@ -205,6 +201,14 @@ impl Problem {
              the detection of duplicates, but all new messages go into one partition, which keeps \
              growing and cannot expire.",
         )
+    }
+
+    /// Whether this reports a removal that has been stuck for a week. Nothing else makes a problem
+    /// of these kinds failing.
+    pub(crate) fn is_stuck_removal(&self) -> bool {
+        use ProblemKind::{ForeignKey, OverduePartition, Removal};
+        self.severity == Status::Failing
+            && matches!(self.kind, Removal | ForeignKey | OverduePartition)
     }
 
     pub(super) fn breaks_inserts_into(&self, inbox: &QualifiedName) -> bool {

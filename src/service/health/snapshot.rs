@@ -101,7 +101,7 @@ impl Snapshot {
     /// which it explains.
     pub(crate) fn add_scheduler_problem(&mut self, problem: Problem) {
         self.problems.retain(|other| {
-            other.kind != ProblemKind::OverduePartition || other.severity == Status::Failing
+            other.kind != ProblemKind::OverduePartition || other.is_stuck_removal()
         });
         self.add_problem(problem);
     }

@@ -50,6 +50,12 @@ async fn a_stuck_removal_fails_run_and_status_after_a_week_but_no_deployment() {
         }
     }
     scenario.ok(&["adopt", "--yes", "--retention=1d"]).await;
+    let listed = scenario.ok(&["partitions"]).await.stdout;
+    assert!(listed.contains(FIRST_PARTITION), "{listed}");
+
+    // This run has no record of the failure.
+    scenario.ok(&["init", "--inbox=other"]).await;
+    assert_eq!(scenario.inboxd(&["status"]).run().await.code, Some(2));
 
     // Only a test insert can find this fault.
     let message = insert_id(later_message_id(9, 2));

@@ -16,6 +16,7 @@ async fn a_guessed_command_line_is_answered_with_the_right_form() {
         ("adopt events", "`inboxd adopt --inbox events`"),
         ("policy events", "`inboxd policy --inbox events`"),
         ("pause 2h", "`inboxd pause --for 2h`"),
+        ("pause orders", "applies to all inboxes"),
         ("policy --ahead 7d", "a whole number without a unit"),
         ("adopt --table events", "`--inbox TABLE`"),
         ("serve --port 80", "INBOXD_HTTP__LISTEN="),

@@ -170,6 +170,7 @@ async fn errors_are_problems_with_a_stable_type() {
     let (_database, service) = serve_new_inbox("").await;
     let cases = [
         ("GET", "/v1/nothing", 404, "not-found"),
+        ("GET", "/v1/events?inbox=other", 404, "not-found"),
         ("GET", "/v1/inboxes/other", 404, "not-found"),
         ("GET", "/v1/messages?key=1", 400, "invalid-request"),
         ("GET", "/v1/runs/x", 400, "invalid-request"),

@@ -262,7 +262,8 @@ pub(super) async fn read_policy(
 
 /// Changes the settings given in the body, such as `{"retention": "30d"}`. Returns the new policy.
 ///
-/// `keep_while` contains SQL, so this request can only remove it, by setting it to `""`.
+/// `keep_while` contains SQL, so this request can only remove it, by setting it to `""`. A setting
+/// that is `null` stays as it is.
 #[utoipa::path(
     patch, path = "/v1/inboxes/{name}/policy", params(("name" = String, Path), ReasonQuery),
     request_body(content = Settings, description = Settings::EXAMPLE),

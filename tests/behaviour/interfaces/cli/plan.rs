@@ -83,6 +83,7 @@ async fn plan_checks_the_configuration() {
     for (variable, value, warning) in [
         ("INBOXD_ADMIN_TOKEN", "short", "at least 16 characters"),
         ("INBOXD_HTTP__LISTEN", "192.0.2.1:8087", "http.listen"),
+        ("INBOXD_KEEP_WHILE", "nonsense((", "neither checked"),
         ("INBOXD_CONSUMER_ROLES", "absent", "cannot be stored"),
     ] {
         let output = plan().env(variable, value).run().await.success();
