@@ -5,6 +5,9 @@ use std::fmt;
 use chrono::{DateTime, Utc};
 use uuid::Uuid;
 
+/// What programming languages print for a missing value.
+const MISSING_VALUES: [&str; 6] = ["null", "NULL", "nil", "<nil>", "None", "undefined"];
+
 /// The id that identifies a message: a UUID, a number, or any other text.
 ///
 /// If the inbox's id column has the type `uuid`, it stores the value of [`MessageId::uuid`]. A
@@ -39,16 +42,17 @@ impl MessageId {
     /// Creates a message id from the id that the producer gave the message.
     ///
     /// # Errors
-    /// Returns an error if the id is empty, consists only of whitespace, or is the nil UUID or the
-    /// max UUID. Producers send such values when they have no id, so unrelated messages would be
-    /// mistaken for duplicates.
+    /// Returns an error if the id is blank, the nil or max UUID, or exactly `null`, `NULL`, `nil`,
+    /// `<nil>`, `None` or `undefined`. Producers send such values when they have no id, so
+    /// unrelated messages would be mistaken for duplicates.
     pub fn new(id: impl fmt::Display) -> Result<Self, InvalidId> {
         let id = id.to_string();
-        let is_placeholder = Uuid::try_parse(&id).is_ok_and(|uuid| uuid.is_nil() || uuid.is_max());
+        let is_placeholder = MISSING_VALUES.contains(&id.as_str())
+            || Uuid::try_parse(&id).is_ok_and(|uuid| uuid.is_nil() || uuid.is_max());
         if id.trim().is_empty() || is_placeholder {
             return Err(InvalidId {
                 value: id,
-                reason: "it is blank or a placeholder UUID. Producers send such a value when a \
+                reason: "it is blank or a placeholder. Producers send such a value when a \
                     message has no id, so unrelated messages would be mistaken for duplicates",
             });
         }
@@ -153,6 +157,13 @@ mod tests {
         assert_eq!(event.to_string(), "01a22ee6-b07b-72f2-aa20-bf806408c983");
         assert_eq!(event.created_at(), Some(time));
         assert_eq!(name.created_at(), None);
+    }
+
+    #[test]
+    fn ids_that_only_resemble_a_missing_value_are_accepted() {
+        for id in ["Null", "none", "NIL", "null-1", " null", "0"] {
+            assert_eq!(MessageId::new(id).unwrap(), id);
+        }
     }
 
     #[test]

@@ -443,3 +443,15 @@ async fn a_spawned_consumer_takes_handlers_that_own_or_borrow_their_state() {
     });
     assert_eq!(task.await.unwrap().unwrap(), 3);
 }
+
+#[tokio::test]
+async fn the_text_of_a_missing_value_is_treated_like_an_empty_id() {
+    let database = prepared().await;
+    let ids = ["", "null", "NULL", "nil", "<nil>", "None", "undefined"];
+    let messages = ids.map(|id| message(id, "sound"));
+    let reasons = consume(consumer(&database.pool), messages.into(), work).await;
+    assert_eq!(reasons.len(), ids.len());
+    for reason in reasons {
+        assert!(reason.contains("no valid message id"), "{reason}");
+    }
+}
