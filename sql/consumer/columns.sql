@@ -11,15 +11,24 @@ with recursive typed as (
     c.lacks_default and t.typdefaultbin is null
   from typed as c join pg_catalog.pg_type as t on t.oid = c.type
   where t.typtype = 'd'
+), tables as (
+  select $1::text::regclass::oid as oid, 0 as depth
+  union all
+  select i.inhrelid, tables.depth + 1
+  from tables join pg_catalog.pg_inherits as i on i.inhparent = tables.oid
+), indexes as (
+  -- Each of these can make `on conflict do nothing` skip a row, even while it is invalid.
+  select array(
+      select a.attname from pg_catalog.pg_attribute as a
+      where a.attrelid = i.indrelid and a.attnum = any (i.indkey[0:i.indnkeyatts - 1])
+      order by a.attname) as columns,
+    i.indisunique and i.indexprs is null and i.indpred is null as is_plain,
+    i.indisvalid as is_valid,
+    tables.depth
+  from tables join pg_catalog.pg_index as i on i.indrelid = tables.oid
+  where i.indisunique or i.indisexclusion
 ), keys as (
-  select distinct array(
-    select a.attname from pg_catalog.pg_attribute as a
-    where a.attrelid = i.indrelid and a.attnum = any (i.indkey[0:i.indnkeyatts - 1])
-    order by a.attname) as columns
-  from pg_catalog.pg_index as i
-  where i.indisunique and i.indisvalid and i.indexprs is null and i.indpred is null
-    and i.indrelid = any ($1::text::regclass::oid || array(
-      select inhrelid from pg_catalog.pg_inherits where inhparent = $1::text::regclass))
+  select distinct columns from indexes where is_plain and is_valid and depth <= 1
 )
 select c.attname::text as name,
   pg_catalog.format_type(c.type, -1) as type,
@@ -36,6 +45,11 @@ select c.attname::text as name,
     where p.partrelid = c.attrelid and p.partstrat = 'r' and p.partattrs[0] = c.attnum)
     as is_range_key,
   array(select keys.columns::text from keys where c.attname = any (keys.columns)) as keys,
+  -- This describes the table, so it is the same in every row.
+  exists (
+    select from indexes as i
+    where not i.is_plain or not exists (select from keys where keys.columns = i.columns))
+    as has_other_index,
   pg_catalog.has_column_privilege(c.attrelid, c.attname, 'insert') as may_insert,
   pg_catalog.has_column_privilege(c.attrelid, c.attname, 'select')
     and not pg_catalog.row_security_active(c.attrelid) as may_select

@@ -72,7 +72,7 @@ pub enum Isolation {
 ///
 /// Any table with a unique key can be an inbox. The library reads the table's keys and column types
 /// from the database when the inbox is first used. **Restart the application after a migration that
-/// changes a unique key,** or it can mistake a new message for a duplicate.
+/// adds or changes a unique index,** or it can mistake a new message for a duplicate.
 ///
 /// # Examples
 /// For a table that was created by `inboxd init`, you need only the table's name. For any other

@@ -131,6 +131,10 @@ async fn an_insert_that_could_miss_a_duplicate_or_invent_one_is_refused() {
     database.execute("create domain short as varchar(3)").await;
     for (columns, reason) in [
         ("message_id text", "no unique key"),
+        (
+            "message_id text, exclude (message_id with =)",
+            "no unique key",
+        ),
         ("event_id text primary key", "with_id_column"),
         (
             "message_id text, tenant text, unique (tenant, message_id)",
@@ -173,6 +177,69 @@ async fn a_clash_with_another_unique_key_is_no_duplicate() {
         let error = claim(&inbox, &database, batch).await.unwrap_err();
         assert!(error.to_string().contains("another unique key"), "{error}");
     }
+}
+
+#[tokio::test]
+async fn a_clash_on_any_other_kind_of_index_is_no_duplicate() {
+    let database = database().await;
+    let nested = "drop table if exists inbox;
+        create table inbox (message_id text primary key, t text) partition by list (message_id);
+        create table branch partition of inbox default partition by list (message_id);
+        create table leaf partition of branch default";
+    let plain = "drop table if exists inbox;
+        create table inbox (message_id text primary key, t text)";
+    // A concurrent build that fails in its last phase leaves such an index.
+    let invalid = "create unique index invalid on inbox (t);
+        update pg_index set indisvalid = false where indexrelid = 'invalid'::regclass";
+    for (table, index) in [
+        (
+            plain,
+            "create unique index on inbox (t) where t is not null",
+        ),
+        (plain, "create unique index on inbox (lower(t))"),
+        (plain, "alter table inbox add exclude (t with =)"),
+        (plain, invalid),
+        (nested, "create unique index on leaf (t)"),
+    ] {
+        database.execute(&format!("{table}; {index}")).await;
+        let inbox = Inbox::new("inbox").unwrap();
+        let batch = ["a", "b"].map(|id| message(id).with("t", "same"));
+        for expected in [true, false] {
+            let new = claim(&inbox, &database, &batch[..1]).await.unwrap();
+            assert_eq!(new, [expected], "{index}");
+        }
+        for batch in [&batch, &batch[1..]] {
+            let error = claim(&inbox, &database, batch).await.expect_err(index);
+            assert!(error.to_string().contains("another unique key"), "{error}");
+        }
+    }
+}
+
+#[tokio::test]
+async fn a_partial_index_or_one_on_an_expression_is_never_the_message_key() {
+    let database = database().await;
+    let table = "create table inbox (message_id text, t text);
+        create unique index on inbox (message_id) where t is not null;
+        create unique index on inbox (message_id, lower(t))";
+    database.execute(table).await;
+    let inbox = Inbox::new("inbox").unwrap();
+    let error = claim(&inbox, &database, &[message("a")]).await.unwrap_err();
+    assert!(error.to_string().contains("no unique key"), "{error}");
+}
+
+#[tokio::test]
+async fn a_duplicate_costs_no_second_statement_if_the_key_is_the_only_unique_index() {
+    let database = database().await;
+    let inbox = create_tables(&database).await;
+    let index = "create index on inbox (lower(topic)) where topic <> ''";
+    database.execute(index).await;
+    let proxy = Proxy::start(database.options.get_port()).await;
+    let proxied = Database::on_port(proxy.port, database.name());
+    proxy.expect("select 1 from");
+
+    let new = claim(&inbox, &proxied, &[message("a"), message("a")]).await;
+    assert_eq!(new.unwrap(), [true, false]);
+    assert!(!proxy.has_seen_expected());
 }
 
 #[tokio::test]

@@ -149,7 +149,7 @@ impl Insert<'_> {
         let found = query.fetch_optional(connection).await;
         if found.map_err(Error::from_own_statement)?.is_none() {
             let reason = "the message is not a duplicate, but its row could not be inserted \
-                because it violates another unique key of the inbox";
+                because it violates another unique key or an exclusion constraint of the inbox";
             return Err(Error::new(ErrorKind::Database, reason));
         }
         Ok(())

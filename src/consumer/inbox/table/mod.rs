@@ -9,7 +9,7 @@ mod lookup;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use sqlx::PgConnection;
+use sqlx::{PgConnection, Row};
 
 use self::{column::Column, insert::Insert};
 pub(super) use self::{
@@ -27,6 +27,9 @@ pub(super) struct Table {
     columns: BTreeMap<String, Column>,
     /// The column names of each unique key.
     keys: Vec<Vec<String>>,
+    /// Whether a row can conflict on an index that cannot be the message key, such as a partial
+    /// index, one on an expression, or an exclusion constraint.
+    has_other_index: bool,
 }
 
 impl Table {
@@ -52,9 +55,14 @@ impl Table {
             }
             columns.insert(column.name.clone(), column);
         }
+        let has_other_index = rows
+            .first()
+            .map_or(Ok(false), |row| row.try_get("has_other_index"))
+            .map_err(Error::from_own_statement)?;
         Ok(Self {
             columns,
             keys: keys.into_values().collect(),
+            has_other_index,
         })
     }
 
@@ -147,9 +155,11 @@ impl Table {
     /// Whether a row can violate a unique key of the table without violating `key`. A key that
     /// contains all columns of `key` does not count, because it is never violated alone.
     fn has_other_key(&self, key: &[String]) -> bool {
-        self.keys
-            .iter()
-            .any(|other| key.iter().any(|name| !other.contains(name)))
+        self.has_other_index
+            || self
+                .keys
+                .iter()
+                .any(|other| key.iter().any(|name| !other.contains(name)))
     }
 
     /// Fails if `names` lacks a column that every insert must set.
