@@ -22,5 +22,10 @@ select (select oid from parent) as table_oid,
     where i.indisunique and i.indisvalid
     order by i.indexrelid
   ) as unique_index_oids,
+  array(
+    select a.attname::text from pg_catalog.pg_attribute as a
+    where a.attrelid = (select oid from parent) and a.attnum > 0
+    order by a.attnum
+  ) as column_names,
   pg_catalog.current_setting('transaction_isolation') = 'read committed' as is_read_committed,
   pg_catalog.current_setting('transaction_read_only') = 'on' as is_read_only

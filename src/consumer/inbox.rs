@@ -186,18 +186,20 @@ impl Inbox {
     /// Without this setting, each duplicate from an earlier day moves its stored row to today's
     /// partition, which is slow and leaves a dead row.
     ///
-    /// A batch is looked up only if at least a quarter of the previous one, and at least ten of its
-    /// messages, were duplicates. That applies to [`Inbox::process_batch`] and to the batches of a
-    /// `broker::Consumer`, but never to [`Inbox::claim_batch`] or to a single message.
+    /// The lookup begins once at least a quarter of a batch, and at least ten of its messages, were
+    /// duplicates. It ends after 20 batches in a row with less than a quarter. It applies to
+    /// [`Inbox::process_batch`] and to the batches of a `broker::Consumer`, but never to
+    /// [`Inbox::claim_batch`] or to a single message.
     ///
     /// A duplicate that the lookup skips is not counted by the inboxd service. **Its retention
     /// period does not start again,** so a message that is resent for longer than that period is
     /// processed again, as it would be with a `DELETE` job.
     ///
     /// The lookup needs an inbox in the default mode, READ COMMITTED, and the `select` privilege on
-    /// the message key and on `inbox_day`. If it is not safe for your table, the insert decides as
-    /// usual, and a warning gives the reason once. If the lookup fails, so does that attempt, and
-    /// the next batch is inserted without one.
+    /// the message key and on `inbox_day`. The table must have no second unique key, such as a
+    /// serial primary key. Otherwise, the insert decides as usual, and a warning gives the reason
+    /// once. If the lookup fails, so does that attempt. The lookup then stays off for a minute,
+    /// unless the cause was a malformed message key.
     #[must_use]
     pub fn with_replay_lookup(mut self) -> Self {
         self.replay_lookup = Some(Arc::default());

@@ -4,16 +4,25 @@
 use std::{
     collections::{BTreeMap, BTreeSet, HashSet},
     sync::{Arc, Mutex},
+    time::{Duration, Instant},
 };
 
 use chrono::NaiveDate;
 use sqlx::PgConnection;
 
 use super::table::{Days, Lookup, Search, Target};
-use crate::consumer::{Claim, Error, Message, lock};
+use crate::consumer::{Claim, Error, ErrorKind, Message, lock};
 
-/// A batch with fewer duplicates is not part of a replay.
+/// A batch with fewer duplicates does not begin a replay.
 const MIN_DUPLICATES: usize = 10;
+
+/// A replay ends after this many batches of live traffic in a row. That is two for each worker at
+/// the default concurrency.
+const MAX_LIVE_BATCHES: u32 = 20;
+
+/// How long the lookup stays off after an error. It can wait for locks that the insert does not
+/// need, so trying it again at once would stall the consumer.
+const SUSPENSION: Duration = Duration::from_secs(60);
 
 /// A day is no longer searched after this many batches without a message from it. Otherwise a long
 /// replay would end by searching every partition.
@@ -35,7 +44,7 @@ impl ReplayLookup {
         connection: &mut PgConnection,
         messages: &[Message],
     ) -> Result<Vec<Option<NaiveDate>>, Error> {
-        let Some(days) = lock(&self.replay).days_to_search() else {
+        let Some(days) = lock(&self.replay).days_to_search(Instant::now()) else {
             return Ok(vec![None; messages.len()]);
         };
 
@@ -49,7 +58,7 @@ impl ReplayLookup {
                 }
             }
             Err(error) => {
-                *lock(&self.replay) = Replay::default();
+                lock(&self.replay).record_error(error.kind, Instant::now());
                 if lock(&self.logged_reasons).insert(error.kind.label()) {
                     tracing::warn!(%inbox, %error, "the replay lookup failed");
                 }
@@ -66,17 +75,8 @@ impl ReplayLookup {
         found: &[Option<NaiveDate>],
         claims: &[Claim],
     ) {
-        let duplicates = claims
-            .iter()
-            .filter(|claim| **claim == Claim::Duplicate)
-            .count();
-        let is_replay = duplicates >= MIN_DUPLICATES && duplicates * 4 >= claims.len();
-        if is_replay {
-            let has_missed = has_missed_duplicate(messages, found, claims);
-            lock(&self.replay).record(found, has_missed);
-        } else {
-            *lock(&self.replay) = Replay::default();
-        }
+        let missed = count_missed_duplicates(messages, found, claims);
+        lock(&self.replay).record(found, missed);
     }
 
     async fn search(
@@ -104,23 +104,50 @@ impl ReplayLookup {
 struct Replay {
     /// The table, once it has been read.
     lookup: Option<Arc<Lookup>>,
-    /// Whether the insert of the last batch has found a duplicate that the lookup had not.
+    /// How many more batches of live traffic end the replay. It is zero outside a replay.
+    batches_left: u32,
+    /// Whether the insert of the last replayed batch has found a duplicate that the lookup had not.
     has_missed: bool,
     /// The days on which duplicates were found, each with the number of batches since then.
     idle_batches: BTreeMap<NaiveDate, u32>,
+    /// The end of the suspension after the last error. It outlasts the replay.
+    suspended_until: Option<Instant>,
 }
 
 impl Replay {
-    fn days_to_search(&self) -> Option<Days> {
-        if self.has_missed {
-            return Some(Days::All);
+    fn days_to_search(&self, now: Instant) -> Option<Days> {
+        let is_suspended = self.suspended_until.is_some_and(|end| now < end);
+        if self.batches_left == 0 || is_suspended {
+            None
+        } else if self.has_missed {
+            Some(Days::All)
+        } else {
+            Some(Days::Only(self.idle_batches.keys().copied().collect()))
         }
-        let days: BTreeSet<NaiveDate> = self.idle_batches.keys().copied().collect();
-        (!days.is_empty()).then_some(Days::Only(days))
     }
 
-    fn record(&mut self, found: &[Option<NaiveDate>], has_missed: bool) {
-        self.has_missed = has_missed;
+    /// Records a batch, in which only the insert has found `missed` of the duplicates.
+    ///
+    /// 1. A batch is replayed if at least a quarter of it was already stored. Any other is live
+    ///    traffic, whose occasional duplicates must not keep the lookup on for ever.
+    /// 2. A replayed batch begins a replay if it has [`MIN_DUPLICATES`], and prolongs one whatever
+    ///    its size.
+    /// 3. The replay ends after [`MAX_LIVE_BATCHES`] of live traffic in a row.
+    fn record(&mut self, found: &[Option<NaiveDate>], missed: usize) {
+        let duplicates = found.iter().flatten().count() + missed;
+        let is_replayed = duplicates * 4 >= found.len();
+        if is_replayed && (self.batches_left > 0 || duplicates >= MIN_DUPLICATES) {
+            self.batches_left = MAX_LIVE_BATCHES;
+            self.has_missed = missed > 0;
+            self.record_days(found);
+        } else if self.batches_left > 1 {
+            self.batches_left -= 1;
+        } else {
+            self.end();
+        }
+    }
+
+    fn record_days(&mut self, found: &[Option<NaiveDate>]) {
         self.idle_batches.retain(|_, batches| {
             *batches += 1;
             *batches < MAX_IDLE_BATCHES
@@ -129,24 +156,45 @@ impl Replay {
             self.idle_batches.insert(*day, 0);
         }
     }
+
+    fn record_error(&mut self, kind: ErrorKind, now: Instant) {
+        self.end();
+        // Otherwise one malformed key a minute would keep the lookup off for a whole replay.
+        if kind != ErrorKind::Rejected {
+            self.suspended_until = Some(now + SUSPENSION);
+        }
+    }
+
+    fn end(&mut self) {
+        *self = Self {
+            suspended_until: self.suspended_until,
+            ..Self::default()
+        };
+    }
 }
 
-/// Whether a wider search could have found a duplicate. None can find the repetition of a message
-/// that is new in the same batch.
-fn has_missed_duplicate(
+/// Counts the duplicates that a wider search could have found. None can find the repetition of a
+/// message that is new in the same batch.
+fn count_missed_duplicates(
     messages: &[Message],
     found: &[Option<NaiveDate>],
     claims: &[Claim],
-) -> bool {
+) -> usize {
+    // This spares live traffic the cost of hashing its ids.
+    if !claims.contains(&Claim::Duplicate) {
+        return 0;
+    }
+
     let mut new_ids = HashSet::new();
+    let mut missed = 0;
     for ((message, day), claim) in messages.iter().zip(found).zip(claims) {
         if *claim == Claim::New {
             new_ids.insert(&message.id);
         } else if day.is_none() && !new_ids.contains(&message.id) {
-            return true;
+            missed += 1;
         }
     }
-    false
+    missed
 }
 
 #[cfg(test)]
@@ -173,7 +221,7 @@ mod tests {
             });
         }
         state.record(&messages, &found, &claims);
-        lock(&state.replay).days_to_search()
+        lock(&state.replay).days_to_search(Instant::now())
     }
 
     #[test]
@@ -204,6 +252,46 @@ mod tests {
             assert_eq!(days_after(&state, "2222222222"), only(&[1, 2]));
         }
         assert_eq!(days_after(&state, "2222222222"), only(&[2]));
-        assert_eq!(days_after(&state, "222222222n"), None);
+    }
+
+    #[test]
+    fn small_batches_of_duplicates_prolong_a_replay() {
+        let state = ReplayLookup::default();
+        days_after(&state, "dddddddddd");
+        for _ in 0..2 * MAX_LIVE_BATCHES {
+            assert_eq!(days_after(&state, "11"), Some(Days::Only([day(1)].into())));
+        }
+    }
+
+    #[test]
+    fn only_a_long_run_of_live_traffic_ends_a_replay_even_if_it_has_a_few_duplicates() {
+        for live in ["nnnnnnnnnn", "nnnnnnnn1d", "nrrrrrrrrr"] {
+            let state = ReplayLookup::default();
+            for replayed in ["dddddddddd", "1111111111"] {
+                let days = days_after(&state, replayed);
+                assert!(days.is_some());
+                for _ in 1..MAX_LIVE_BATCHES {
+                    assert_eq!(days_after(&state, live), days, "{live}");
+                }
+            }
+            assert_eq!(days_after(&state, live), None, "{live}");
+        }
+    }
+
+    #[test]
+    fn an_error_suspends_the_lookup_for_a_minute_unless_a_message_has_caused_it() {
+        for (kind, seconds, expected) in [
+            (ErrorKind::Locked, 59, None),
+            (ErrorKind::Locked, 60, Some(Days::All)),
+            (ErrorKind::Rejected, 0, Some(Days::All)),
+        ] {
+            let (mut replay, start) = (Replay::default(), Instant::now());
+            replay.record_error(kind, start);
+            for duplicates in [0, 10] {
+                replay.record(&[None; 10], duplicates);
+            }
+            let now = start + Duration::from_secs(seconds);
+            assert_eq!(replay.days_to_search(now), expected, "{kind:?}");
+        }
     }
 }

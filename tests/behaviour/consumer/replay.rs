@@ -98,6 +98,25 @@ async fn a_replay_moves_only_the_first_batch_of_each_day_and_locks_only_the_days
 }
 
 #[tokio::test]
+async fn new_messages_and_small_batches_between_the_replayed_ones_move_no_further_row() {
+    let scenario = Scenario::inbox().await;
+    let (inbox, pool) = (inbox_with_lookup(), &scenario.app.pool);
+    count_new(&inbox, pool, &batch(0..100)).await;
+    scenario.live_days(1).await;
+
+    for first in (0..100).step_by(20) {
+        let new = batch(first + 100..first + 120);
+        assert_eq!(count_new(&inbox, pool, &batch(first..first + 17)).await, 0);
+        assert_eq!(count_new(&inbox, pool, &new).await, 20);
+        assert_eq!(
+            count_new(&inbox, pool, &batch(first + 17..first + 20)).await,
+            0
+        );
+    }
+    assert_eq!(rows_of_today(&scenario).await, 100 + 17);
+}
+
+#[tokio::test]
 async fn no_lookup_is_sent_without_the_option_for_one_message_or_in_a_transaction_of_the_caller() {
     let database = database().await;
     let plain = create_tables(&database).await;
@@ -123,7 +142,7 @@ async fn no_lookup_is_sent_without_the_option_for_one_message_or_in_a_transactio
 }
 
 #[tokio::test]
-async fn after_a_lookup_has_failed_the_insert_decides_until_a_later_batch_qualifies() {
+async fn a_locked_old_partition_costs_one_lock_timeout_although_duplicates_keep_arriving() {
     let scenario = Scenario::inbox().await;
     scenario.live_days(3).await;
     let inbox = inbox_with_lookup().with_lock_timeout(Duration::from_millis(100));
@@ -133,11 +152,11 @@ async fn after_a_lookup_has_failed_the_insert_decides_until_a_later_batch_qualif
     let _lock = scenario
         .open_transaction("lock inboxd_partitions.inbox_2027_03_01")
         .await;
-    for _ in 0..2 {
-        let error = try_count_new(&inbox, pool, &batch(900..910))
-            .await
-            .unwrap_err();
-        assert_eq!(error.kind(), ErrorKind::Locked, "{error}");
+    let error = try_count_new(&inbox, pool, &batch(900..910))
+        .await
+        .unwrap_err();
+    assert_eq!(error.kind(), ErrorKind::Locked, "{error}");
+    for _ in 0..3 {
         assert_eq!(count_new(&inbox, pool, &batch(900..910)).await, 0);
     }
 }
@@ -188,6 +207,28 @@ async fn a_key_that_is_widened_between_an_undo_and_a_new_adoption_skips_nothing(
         0
     );
     assert_eq!(count_new(&inbox, pool, &batch_of_billing(0..10)).await, 10);
+}
+
+#[tokio::test]
+async fn a_new_column_that_takes_the_name_of_a_key_column_during_a_replay_skips_nothing() {
+    let table = "create table inbox (
+        consumer text, message_id text, primary key (consumer, message_id))";
+    let scenario = adopted(table).await;
+    scenario.app.execute(ROWS_OF_ANOTHER_SERVICE).await;
+    let (inbox, pool) = (inbox_with_lookup(), &scenario.app.pool);
+    for expected in [10, 0, 0] {
+        let new = count_new(&inbox, pool, &batch_of_billing(900..910)).await;
+        assert_eq!(new, expected);
+    }
+
+    let migration = "alter table inbox rename consumer to service;
+        alter table inbox add consumer text default 'billing'";
+    scenario.app.execute(migration).await;
+    let new = batch_of_billing(0..10);
+    let results = inbox
+        .process_batch(pool, &new, async |_, _| anyhow::Ok(()))
+        .await;
+    assert!(results.iter().all(Result::is_err), "{results:?}");
 }
 
 #[tokio::test]

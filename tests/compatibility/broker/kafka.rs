@@ -449,7 +449,13 @@ async fn throughput() {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "a benchmark"]
 async fn replays() {
-    replay::compare(start().await).await;
+    replay::compare(start().await, 0).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "a benchmark"]
+async fn alternating_replays() {
+    replay::compare(start().await, throughput::BATCH).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -2,7 +2,11 @@
 //! replay on an ordinary table. `throughput.rs` says how to run it.
 
 use std::{
-    sync::{Arc, Mutex},
+    iter,
+    sync::{
+        Arc, Mutex,
+        atomic::{AtomicUsize, Ordering},
+    },
     time::Instant,
 };
 
@@ -22,13 +26,15 @@ const ROWS_OF_OTHER_DAY: usize = 10_000;
 /// The messages at the start of a replay. They include the first batches, which are not looked up.
 const START: usize = 10_000;
 
-pub(super) async fn compare(broker: impl Broker) {
+/// Each run of [`BATCH`] replayed messages is followed by `new_per_run` new ones.
+pub(super) async fn compare(broker: impl Broker, new_per_run: usize) {
     println!("\nreplays: median and range of {ROUNDS} rounds");
+    println!("{new_per_run} new messages follow every {BATCH} replayed ones");
     for retention_days in [7, 90] {
         let scenario = fill_tables(retention_days).await;
         for days_ago in REPLAYED_DAYS_AGO {
             let name = format!("retention of {retention_days} days, {days_ago} days ago");
-            let rounds = measure(&broker, &scenario, days_ago).await;
+            let rounds = measure(&broker, &scenario, days_ago, new_per_run).await;
             let show = |what: &str, digits, figure: fn(Round) -> f64| {
                 print(&format!("{name}: {what}"), digits, rounds.map(figure));
             };
@@ -95,7 +101,12 @@ struct Rates {
     after_start: f64,
 }
 
-async fn measure(broker: &impl Broker, scenario: &Scenario, days_ago: usize) -> [Round; ROUNDS] {
+async fn measure(
+    broker: &impl Broker,
+    scenario: &Scenario,
+    days_ago: usize,
+    new_per_run: usize,
+) -> [Round; ROUNDS] {
     let database = &scenario.app;
     let ids = format!(
         "select array_agg({}) from generate_series(0, {ROWS_OF_REPLAYED_DAY} - 1) as number",
@@ -108,16 +119,23 @@ async fn measure(broker: &impl Broker, scenario: &Scenario, days_ago: usize) -> 
 
     let mut rounds = [Round::default(); ROUNDS];
     for (number, round) in rounds.iter_mut().enumerate() {
+        let mut sent = Vec::new();
+        for run in ids.chunks(BATCH) {
+            sent.extend_from_slice(run);
+            sent.extend(iter::repeat_with(Uuid::new_v4).take(new_per_run));
+        }
+        let new_rows = (sent.len() - ids.len()) as i64;
+
         let rows_before: i64 = database.value(count_today).await;
         for is_inbox in [number % 2 == 0, number % 2 == 1] {
             if is_inbox {
                 let inbox = inbox("inbox").with_replay_lookup();
-                round.inbox = replay(broker, database, inbox, &ids).await;
+                round.inbox = replay(broker, database, inbox, &sent).await;
             } else {
-                round.ordinary = replay(broker, database, inbox("ordinary"), &ids).await;
+                round.ordinary = replay(broker, database, inbox("ordinary"), &sent).await;
             }
         }
-        let moved = database.value::<i64>(count_today).await - rows_before;
+        let moved = database.value::<i64>(count_today).await - rows_before - new_rows;
         round.dead_percent = 100.0 * moved as f64 / ids.len() as f64;
         // The next round begins with messages that have not moved yet.
         ids.rotate_left(ROWS_OF_REPLAYED_DAY / ROUNDS);
@@ -151,9 +169,14 @@ async fn replay(broker: &impl Broker, database: &Database, inbox: Inbox, ids: &[
     let consumer = Consumer::new("billing", inbox, database.pool.clone(), id_source)
         .with_concurrency(CONCURRENCY)
         .with_batches(BATCH, Duration::from_millis(10));
-    let handler = async |_, _| -> anyhow::Result<()> { panic!("a replayed message is new") };
+    let processed = AtomicUsize::new(0);
+    let handler = async |_, batch: Vec<Delivery>| {
+        processed.fetch_add(batch.len(), Ordering::Relaxed);
+        anyhow::Ok(())
+    };
     let run = consumer.run_batches(broker.source().await, is_done, handler);
     timeout(PATIENCE, run).await.unwrap().unwrap();
+    assert_eq!(processed.into_inner(), ids.len() - ROWS_OF_REPLAYED_DAY);
 
     let arrivals = arrivals.lock().unwrap();
     let rate =

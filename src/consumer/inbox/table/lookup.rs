@@ -50,6 +50,7 @@ struct Definition {
     guard_oid: Option<Oid>,
     has_other_trigger: bool,
     unique_index_oids: Vec<Oid>,
+    column_names: Vec<String>,
     is_read_committed: bool,
     is_read_only: bool,
 }
@@ -71,8 +72,9 @@ impl Lookup {
     /// 1. The table has the guard trigger, so its key is unique in all tables that a query reads.
     ///    It has no other trigger before an insert, which could change the key. It has exactly one
     ///    unique key, which is therefore the guard's. The role may read that key and `inbox_day`.
-    /// 2. After the search, the table still has the oid, the triggers and the unique indexes that
-    ///    were read. The search has locked the table, so it cannot have been replaced in between.
+    /// 2. After the search, the table still has the oid, the triggers, the unique indexes and the
+    ///    column names that were read. The search has locked the table, so it cannot have been
+    ///    replaced in between.
     /// 3. The isolation level is READ COMMITTED, and the transaction may write. An older snapshot,
     ///    a standby or a former primary could show a row that no longer exists.
     /// 4. The key comes back exactly as it was sent.
@@ -154,6 +156,7 @@ impl Definition {
             guard_oid: row.try_get("guard_oid")?,
             has_other_trigger: row.try_get("has_other_trigger")?,
             unique_index_oids: row.try_get("unique_index_oids")?,
+            column_names: row.try_get("column_names")?,
             is_read_committed: row.try_get("is_read_committed")?,
             is_read_only: row.try_get("is_read_only")?,
         })

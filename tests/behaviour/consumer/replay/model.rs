@@ -171,6 +171,13 @@ impl World {
             assert!(has_expired || stored.contains(number), "{number} is lost");
         }
 
+        // A new lookup searches all days, and is not suspended by an earlier error.
+        for consumer in &mut self.consumers {
+            if self.random.u32(0..4) == 0 {
+                *consumer = consumer.clone().with_replay_lookup();
+            }
+        }
+
         let mut deliveries = Vec::new();
         for _ in 0..self.random.usize(1..=3) {
             let consumer = &self.consumers[self.random.usize(0..6) % 4];
