@@ -37,6 +37,8 @@ pub struct Health(Arc<Mutex<State>>);
 struct State {
     /// The status when there is no problem.
     phase: Status,
+    /// Whether the source has yet to be accepted by its consumer group.
+    is_joining: bool,
     problems: BTreeMap<Problem, Report>,
     /// The status at the last update. Only a change is logged.
     logged: Status,
@@ -53,7 +55,8 @@ struct Report {
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Status {
-    /// The consumer has not yet connected to both the database and the broker.
+    /// The consumer has not yet connected to both the database and the broker, or has not yet
+    /// joined its Kafka consumer group.
     #[default]
     Starting,
     /// The consumer is processing new messages. Some messages may still be waiting for a retry (see
@@ -115,6 +118,7 @@ impl State {
             .find(|report| report.since.elapsed() >= GRACE);
         match lasting {
             Some(report) => Status::Paused(report.reason.clone()),
+            None if self.is_joining => Status::Starting,
             None => self.phase.clone(),
         }
     }
@@ -143,6 +147,12 @@ impl Health {
     /// regardless of problems.
     pub(crate) fn set_phase(&self, phase: Status) {
         self.update(|state| state.phase = phase);
+    }
+
+    /// While this is set, a consumer that has connected is still `Starting`.
+    #[cfg(feature = "kafka")]
+    pub(crate) fn set_joining(&self, is_joining: bool) {
+        self.update(|state| state.is_joining = is_joining);
     }
 
     /// Records a problem. If it is known already, only its reason changes.

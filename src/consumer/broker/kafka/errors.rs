@@ -31,6 +31,7 @@ pub(super) fn consequence_of(error: &KafkaError, reason: &str) -> Consequence {
     };
     let text = format!("{error}: {reason}");
     let is_about_certificate = BAD_CERTIFICATE.iter().any(|text| reason.contains(text));
+    let is_fatal = matches!(error, KafkaError::MessageConsumptionFatal(_));
 
     match code {
         Code::FencedInstanceId | Code::UnreleasedInstanceId => Consequence::Stop(format!(
@@ -38,8 +39,13 @@ pub(super) fn consequence_of(error: &KafkaError, reason: &str) -> Consequence {
              process its own. If that member has crashed, start again after its session has \
              expired. {text}"
         )),
+        // Kafka also gives this answer for a group that it cannot convert to the consumer protocol.
+        Code::GroupIdNotFound if is_fatal => Consequence::Stop(format!(
+            "the Kafka consumer group has refused this member; if you are changing to \
+             group.protocol = consumer, stop the old members first. {text}"
+        )),
         // The client is unusable, and a new one would be refused for the same reason.
-        _ if matches!(error, KafkaError::MessageConsumptionFatal(_)) => Consequence::Stop(text),
+        _ if is_fatal => Consequence::Stop(text),
 
         // Under TLS 1.3, the broker's refusal arrives after the handshake, as a transport error.
         Code::SSL | Code::BrokerTransportFailure if is_about_certificate => {
@@ -63,8 +69,9 @@ pub(super) fn consequence_of(error: &KafkaError, reason: &str) -> Consequence {
         // librdkafka reports a sound batch that is too large in the same way as a damaged one.
         Code::BadCompression => Consequence::StopAtBatch(format!(
             "a batch of Kafka records cannot be decompressed, and the group's offset stays before \
-             it. It may only be too large, so first raise receive.message.max.bytes. If that does \
-             not help, see \"A damaged record\" in docs/kafka.md. {text}"
+             it. A sound batch that is too large causes this error too, so first raise \
+             receive.message.max.bytes. If that does not help, see \"A damaged record\" in \
+             docs/kafka.md. {text}"
         )),
         Code::BadMessage | Code::NotImplemented => Consequence::StopAtBatch(format!(
             "a batch of Kafka records is damaged or cannot be decoded, and the group's offset \

@@ -63,6 +63,7 @@ struct Retries {
 
 impl Outages {
     pub(super) fn new(settings: &Settings, health: Health) -> Self {
+        health.set_joining(true);
         Self {
             health,
             state: Mutex::new(State::new(settings)),
@@ -124,6 +125,10 @@ impl Outages {
             Some(reason) => self.health.report(Problem::PartialOutage, reason),
             None => self.health.resolve(Problem::PartialOutage),
         }
+        // Only the first join counts, so that a rebalance does not fail a readiness probe.
+        if statistics.cgrp.is_some() && state.joining_since.is_none() {
+            self.health.set_joining(false);
+        }
     }
 }
 
@@ -157,7 +162,7 @@ impl State {
         // Under the consumer protocol, the state is "init" until a member gets its first partition.
         // A member that cannot join differs from a spare one only by its requests.
         let is_retrying = self.retries.are_recent(statistics, now);
-        let is_accepted = has_sent_heartbeat(statistics) && !is_retrying;
+        let is_accepted = has_repeated_heartbeat(statistics) && !is_retrying;
         let is_spare = self.has_consumer_protocol && group.join_state == "init" && is_accepted;
         let has_joined = group.join_state == "steady" || is_spare;
         let is_joining = !has_joined && assigned.is_empty();
@@ -177,8 +182,8 @@ impl State {
             return Some(format!(
                 "the consumer has been unable to join its Kafka consumer group for more than \
                  {LONGEST_JOIN:?}; check the log of the group's coordinator, which says whether it \
-                 refuses a change of group.protocol, or waits for another member. Note that \
-                 group.protocol = consumer needs Kafka 4.0 or later"
+                 waits for another member. Note that group.protocol = consumer needs Kafka 4.0 or \
+                 later"
             ));
         }
         (self.uncommitted_for >= PATIENCE + self.commit_interval).then(|| {
@@ -207,11 +212,12 @@ impl Retries {
     }
 }
 
-/// Whether the member has sent a heartbeat of the consumer protocol. If the broker is too old for
-/// that protocol, librdkafka sends none, and reports no error.
+/// Whether the member has sent a second heartbeat of the consumer protocol, which shows that the
+/// first was not refused for good. If the broker is too old for that protocol, librdkafka sends
+/// none.
 ///
-/// librdkafka 2.12 counts these heartbeats only in the total of a connection's requests.
-fn has_sent_heartbeat(statistics: &Statistics) -> bool {
+/// librdkafka 2.16 counts these heartbeats only in the total of a connection's requests.
+fn has_repeated_heartbeat(statistics: &Statistics) -> bool {
     let Some(coordinator) = statistics.brokers.get(COORDINATOR) else {
         return false;
     };
@@ -221,7 +227,7 @@ fn has_sent_heartbeat(statistics: &Statistics) -> bool {
         .filter(|(kind, _)| *kind != "ConsumerGroupHeartbeat")
         .map(|(_, count)| count.unsigned_abs())
         .sum();
-    coordinator.tx > other_requests
+    coordinator.tx >= other_requests + 2
 }
 
 fn needs_commit(statistics: &Statistics, assigned: &[Partition]) -> bool {
@@ -236,6 +242,7 @@ mod tests {
     use rdkafka::statistics::{self, Broker, ConsumerGroup, Topic};
 
     use super::*;
+    use crate::consumer::broker::health::Status;
 
     /// A member that has an offset to commit in its one partition.
     struct Member {
@@ -285,9 +292,10 @@ mod tests {
     #[test]
     fn under_the_consumer_protocol_a_member_is_spare_only_if_its_heartbeats_are_accepted() {
         for (protocol, heartbeats, retry_interval, is_reported) in [
-            ("classic", 1, 1_000, true),
-            ("consumer", 1, 1_000, false),
-            ("consumer", 1, 3, true),
+            ("classic", 2, 1_000, true),
+            ("consumer", 2, 1_000, false),
+            ("consumer", 2, 3, true),
+            ("consumer", 1, 1_000, true),
             ("consumer", 0, 1_000, true),
         ] {
             let (mut member, start) = (Member::healthy(protocol), Instant::now());
@@ -318,6 +326,29 @@ mod tests {
             member.partition.committed_offset = committed_offset;
             let problems: Vec<_> = (0..samples).map(|_| member.diagnose(now)).collect();
             assert_eq!(problems[samples - 1].is_some(), is_reported, "{problems:?}");
+        }
+    }
+
+    #[test]
+    fn a_member_is_starting_until_it_has_joined_and_keeps_working_through_a_rebalance() {
+        let health = Health::default();
+        let outages = Outages::new(&Settings::new([("group.id", "billing")]), health.clone());
+        health.set_phase(Status::Working);
+        assert_eq!(health.status(), Status::Starting);
+
+        for (join_state, expected) in [
+            ("wait-join", Status::Starting),
+            ("steady", Status::Working),
+            ("wait-join", Status::Working),
+        ] {
+            let mut group = Member::healthy("classic").group;
+            group.join_state = join_state.to_owned();
+            let statistics = Statistics {
+                cgrp: Some(group),
+                ..Statistics::default()
+            };
+            outages.check(&statistics, &[], Ok(Default::default()), true);
+            assert_eq!(health.status(), expected, "{join_state}");
         }
     }
 

@@ -213,7 +213,7 @@ async fn one_of_two_members_with_the_same_instance_id_ends_and_names_the_setting
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_refused_change_from_cooperative_sticky_to_the_consumer_protocol_is_reported() {
+async fn a_refused_change_to_the_consumer_protocol_ends_with_a_remedy_and_never_reports_working() {
     let (mut broker, database) = (start().await, prepared().await);
     broker.use_protocol("cooperative-sticky");
     // Kafka refuses only once the old members have been through a rebalance.
@@ -230,12 +230,14 @@ async fn a_refused_change_from_cooperative_sticky_to_the_consumer_protocol_is_re
 
     broker.config.remove("partition.assignment.strategy");
     broker.use_protocol("consumer");
-    let member = Child::member(&broker, &database);
-    sleep(Duration::from_secs(30)).await;
-    member.reports("unable to join").await;
+    let mut refused = Child::member(&broker, &database);
+    assert_eq!(refused.ended().await.code(), Some(1));
+    let output = refused.output();
+    assert!(output.contains("stop the old members first"));
+    assert!(!output.contains("Working") && !output.contains("the consumer is working"));
 
     for source in old_members {
         source.close().await;
     }
-    member.reports("Working").await;
+    Child::member(&broker, &database).reports("Working").await;
 }
