@@ -55,6 +55,10 @@ async fn main() -> anyhow::Result<()> {
         .acquire_timeout(Duration::from_secs(5))
         .connect_lazy(&env::var("DATABASE_URL").context("DATABASE_URL")?)?;
 
+    // With TLS, the client panics if your dependencies enable two providers and none is installed.
+    #[allow(deprecated)]
+    let _ = async_nats::rustls::crypto::ring::default_provider().install_default();
+
     let client = async_nats::connect(env::var("NATS_URL").context("NATS_URL")?).await?;
     let context = async_nats::jetstream::new(client);
     let source = NatsSource::new(context, "orders", "billing", "dead.orders");

@@ -54,11 +54,14 @@
 //! # Features
 //!
 //! The examples that use a broker need the following dependencies. Replace `rabbitmq` with the
-//! feature for your broker.
+//! feature for your broker. The exporter is needed only for [metrics](consumer::describe_metrics).
 //!
 //! ```toml
 //! anyhow = "1"
 //! inboxd = { path = "../inboxd", default-features = false, features = ["rabbitmq"] }
+//! metrics-exporter-prometheus = { version = "0.19", default-features = false, features = [
+//!   "http-listener",
+//! ] }
 //! serde = { version = "1", features = ["derive"] }
 //! serde_json = "1"
 //! sqlx = { version = "0.9", features = [

@@ -15,7 +15,9 @@ pub(super) const WAITING: &str = "inboxd_consumer_waiting_messages";
 pub(super) const OLDEST: &str = "inboxd_consumer_oldest_waiting_seconds";
 
 /// Registers the descriptions and units of the consumer's metrics with the installed recorder of
-/// the crate `metrics` 0.24.
+/// the crate `metrics` 0.25. A recorder for another version receives nothing, so use
+/// [the matching exporter](crate#features), and call its `PrometheusBuilder::new().install()`
+/// first.
 ///
 /// Every metric has the label `inbox`. Where a label gives the reason for a failure, its value is
 /// an [`ErrorKind`] in snake case, such as `timed_out`.

@@ -75,7 +75,7 @@ async fn a_message_of_a_batch_handler_has_its_own_span_for_a_hook_or_when_it_is_
 }
 
 #[tokio::test]
-async fn duplicates_retries_and_dead_letters_are_counted() {
+async fn duplicates_retries_and_dead_letters_reach_the_exporter_that_the_docs_list() {
     let database = prepared().await;
     let recorder = metrics_exporter_prometheus::PrometheusBuilder::new().build_recorder();
     let _default = metrics::set_default_local_recorder(&recorder);

@@ -8,6 +8,9 @@ use std::{fs, path::Path};
 
 use toml::{Table, Value};
 
+/// No example needs it. `broker/telemetry.rs` reads the library's metrics through it.
+const EXPORTER: &str = "metrics-exporter-prometheus";
+
 fn read(path: impl AsRef<Path>) -> String {
     fs::read_to_string(Path::new(env!("CARGO_MANIFEST_DIR")).join(path)).unwrap()
 }
@@ -49,7 +52,7 @@ fn the_docs_list_each_crate_that_an_example_uses_in_the_version_that_is_tested()
         .map(read)
         .collect();
     for (package, tested) in available {
-        let is_needed = examples.iter().any(|code| needs(code, package));
+        let is_needed = package == EXPORTER || examples.iter().any(|code| needs(code, package));
         assert_eq!(listed.contains_key(package), is_needed, "{package}");
         if is_needed {
             let version = version_of(&listed[package]);
@@ -61,4 +64,11 @@ fn the_docs_list_each_crate_that_an_example_uses_in_the_version_that_is_tested()
     for_brokers.retain(|package, _| !["axum", "tracing"].contains(&package));
     let api_docs = read("src/lib.rs").replace("//! ", "");
     assert_eq!(first_toml_block(&api_docs), for_brokers);
+}
+
+#[test]
+fn the_exporter_in_the_docs_brings_no_second_tls_provider() {
+    let exporter = &first_toml_block(&read("docs/library.md"))[EXPORTER];
+    assert_eq!(exporter["default-features"], Value::from(false));
+    assert_eq!(exporter["features"], Value::from(vec!["http-listener"]));
 }

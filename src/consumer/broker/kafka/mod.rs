@@ -57,7 +57,7 @@ use crate::consumer::{BoxError, lock};
 ///
 /// # Examples
 /// For TLS and SCRAM, enable the feature `kafka-tls` of inboxd. For Kerberos or OIDC, add `rdkafka`
-/// 0.39 to your own dependencies, and enable its feature `gssapi` (for Kerberos) or `curl` (for
+/// 0.40 to your own dependencies, and enable its feature `gssapi` (for Kerberos) or `curl` (for
 /// OIDC). These two are not tested.
 /// ```
 /// # let password = "";

@@ -45,6 +45,10 @@ use crate::consumer::BoxError;
 /// use inboxd::consumer::broker::async_nats::{self, jetstream::{self, consumer::pull, stream}};
 ///
 /// # async fn example() -> anyhow::Result<()> {
+/// // With TLS, the client panics if your dependencies enable two providers and none is installed.
+/// #[allow(deprecated)]
+/// let _ = async_nats::rustls::crypto::ring::default_provider().install_default();
+///
 /// let context = jetstream::new(async_nats::connect("localhost:4222").await?);
 /// context.get_or_create_stream(stream::Config {
 ///     name: "DEAD_ORDERS".into(),
