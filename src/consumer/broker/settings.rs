@@ -6,10 +6,13 @@ use sqlx::PgPool;
 use tracing::Span;
 
 use super::{
-    delivery::Delivery, receiving::id_source::IdSource, retrying::retry_limits::RetryPolicy,
+    delivery::Delivery,
+    receiving::id_source::IdSource,
+    retrying::retry_limits::RetryPolicy,
     source::Demand,
+    timeouts::{self, ANSWER_TIMEOUT},
 };
-use crate::consumer::{BoxError, Inbox, inbox::ServerLimits};
+use crate::consumer::{BoxError, Error, Inbox, inbox::ServerLimits, transaction::Lease};
 
 // The methods of `Consumer` document these defaults.
 const MAX_DEFAULT_CONCURRENCY: usize = 10;
@@ -79,5 +82,14 @@ impl Settings {
             timeout: DEFAULT_TIMEOUT,
             shutdown_timeout: DEFAULT_SHUTDOWN_TIMEOUT,
         }
+    }
+
+    /// Begins a transaction with these settings. The time limit is the pool's own for a connection,
+    /// plus [`ANSWER_TIMEOUT`] for the BEGIN.
+    pub(crate) async fn begin_transaction(&self) -> Result<Lease, Error> {
+        let acquire_timeout = self.pool.options().get_acquire_timeout();
+        let limit = acquire_timeout.saturating_add(ANSWER_TIMEOUT);
+        let settings_sql = self.inbox.settings_sql(&self.server_limits);
+        timeouts::await_database(limit, Lease::begin(&self.pool, settings_sql)).await
     }
 }

@@ -4,8 +4,7 @@ use std::time::Duration;
 
 use tokio::time::timeout;
 
-use super::settings::Settings;
-use crate::consumer::{BoxError, Error, ErrorKind, backoff::Backoff, transaction::Lease};
+use crate::consumer::{BoxError, Error, ErrorKind, backoff::Backoff};
 
 /// The timeout for short requests to the broker or the database, such as an ack or a BEGIN.
 pub(crate) const ANSWER_TIMEOUT: Duration = Duration::from_secs(10);
@@ -54,15 +53,6 @@ pub(crate) fn for_abandoned_transaction(limit: Duration) -> Duration {
 /// The timeout for disconnecting from the broker, given what is left of the shutdown timeout.
 pub(crate) fn for_disconnect(time_left: Duration) -> Duration {
     time_left.clamp(SHORTEST_DISCONNECT, ANSWER_TIMEOUT)
-}
-
-/// Begins a transaction. The time limit is the pool's own for a connection, plus
-/// [`ANSWER_TIMEOUT`] for the BEGIN.
-pub(crate) async fn begin(settings: &Settings) -> Result<Lease, Error> {
-    let acquire_timeout = settings.pool.options().get_acquire_timeout();
-    let limit = acquire_timeout.saturating_add(ANSWER_TIMEOUT);
-    let settings_sql = settings.inbox.settings_sql(&settings.server_limits);
-    await_database(limit, Lease::begin(&settings.pool, settings_sql)).await
 }
 
 /// Waits for the database. After `limit` it fails with `Unavailable`, which counts as an outage.

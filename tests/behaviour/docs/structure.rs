@@ -1,6 +1,7 @@
 //! The rules of ARCHITECTURE.md about the shape of the code.
 
 use std::{
+    collections::{BTreeMap, BTreeSet},
     fs,
     path::{Path, PathBuf},
 };
@@ -58,6 +59,88 @@ fn a_folder_uses_only_the_folders_below_it() {
             }
         }
     }
+}
+
+/// A path from the root of the crate, such as `["consumer", "error", "Error"]`.
+type ItemPath = Vec<String>;
+
+/// What a module imports with its unindented `use` statements, which leaves out those of its tests.
+fn imports(module: &[String], code: &str) -> Vec<ItemPath> {
+    let mut paths = Vec::new();
+    for (start, _) in code.match_indices("use ") {
+        let before = code[..start].rsplit('\n').next().unwrap();
+        if !before.is_empty() && !before.starts_with("pub") {
+            continue;
+        }
+        let tree = code[start + "use ".len()..].split(';').next().unwrap();
+        let mut prefixes = vec![module.to_vec()];
+        for piece in tree.split_inclusive(['{', ',', '}']) {
+            let mut path = prefixes.last().unwrap().clone();
+            let names = piece.trim_end_matches(['{', ',', '}']).trim();
+            for name in names.split(' ').next().unwrap().split("::") {
+                match name {
+                    "crate" => path.clear(),
+                    "super" => path.truncate(path.len() - 1),
+                    "self" | "" => {}
+                    _ => path.push(name.to_owned()),
+                }
+            }
+            if piece.ends_with('{') {
+                prefixes.push(path);
+            } else if !names.is_empty() {
+                paths.push(path);
+            }
+            if piece.ends_with('}') {
+                prefixes.pop();
+            }
+        }
+    }
+    paths
+}
+
+/// The module that defines an item, behind any re-exports.
+fn origin<'a>(modules: &'a BTreeMap<ItemPath, Vec<ItemPath>>, item: &'a [String]) -> &'a [String] {
+    let mut module = item;
+    while !modules.contains_key(module) {
+        module = &module[..module.len() - 1];
+    }
+    let is_reexport = |path: &&ItemPath| *path != item && path.last() == item.get(module.len());
+    match modules[module].iter().find(is_reexport) {
+        Some(path) => origin(modules, path),
+        None => module,
+    }
+}
+
+/// A file may import from the modules that contain it, because it is a part of them.
+#[test]
+fn no_files_import_each_other_in_a_circle() {
+    let mut modules = BTreeMap::new();
+    for file in files("src", "rs") {
+        let path = file.strip_prefix(ROOT).unwrap().with_extension("");
+        let names = path.iter().map(|name| name.to_str().unwrap().to_owned());
+        let module: ItemPath = names
+            .filter(|name| !["src", "lib", "mod"].contains(&name.as_str()))
+            .collect();
+        let items = imports(&module, &fs::read_to_string(&file).unwrap());
+        modules.insert(module, items);
+    }
+
+    let mut edges = Vec::new();
+    for (module, items) in &modules {
+        let origins = items.iter().map(|item| origin(&modules, item));
+        let others = origins.filter(|origin| !module.starts_with(origin));
+        edges.extend(others.map(|other| (module.join("::"), other.join("::"))));
+    }
+    assert!(edges.len() > modules.len());
+
+    // In a circle, each file both imports and is imported. Remove the others until none is left.
+    let mut count = usize::MAX;
+    while edges.len() < count {
+        count = edges.len();
+        let (importers, imported): (BTreeSet<_>, BTreeSet<_>) = edges.iter().cloned().unzip();
+        edges.retain(|(from, to)| imported.contains(from) && importers.contains(to));
+    }
+    assert!(edges.is_empty(), "{edges:?}");
 }
 
 #[test]

@@ -71,7 +71,7 @@ pub(crate) async fn watch_database(settings: &Settings, health: &Health) -> Erro
 /// Makes one attempt to check the inbox and register the consumer's name. It also completes
 /// `settings` with the name column and the server's time limits.
 async fn check_at_start(settings: &mut Settings) -> Result<(), Error> {
-    let mut lease = timeouts::begin(settings).await?;
+    let mut lease = settings.begin_transaction().await?;
     let check = async {
         let mut transaction = lease.transaction()?;
         settings.server_limits = server_limits::choose(settings.timeout, &mut transaction).await?;
@@ -109,7 +109,7 @@ async fn check_at_start(settings: &mut Settings) -> Result<(), Error> {
 
 /// Registers the name again, because the table may have been adopted since the consumer started.
 async fn check_while_running(settings: &Settings) -> Result<(), Error> {
-    let mut lease = timeouts::begin(settings).await?;
+    let mut lease = settings.begin_transaction().await?;
     let check = async {
         let mut transaction = lease.transaction()?;
         names::register(settings, &mut transaction).await?;

@@ -164,7 +164,7 @@ impl Worker<'_> {
         let (lease, acquired_at) = match spare_lease {
             Some(spare) => (Ok(spare.lease), spare.acquired_at),
             None => tokio::select! {
-                lease = timeouts::begin(self.settings) => (lease, Instant::now()),
+                lease = self.settings.begin_transaction() => (lease, Instant::now()),
                 () = self.stopping.cancelled() => return Ending::Again,
             },
         };
