@@ -22,7 +22,11 @@ const VALUES: [(&str, &str); 3] = [
 ];
 
 /// What is not run here, and why. Each must occur.
-const NOT_RUN: [(&str, &str); 6] = [
+const NOT_RUN: [(&str, &str); 7] = [
+    (
+        r#""http-listener","#,
+        "needs crates that are not in our lock file, and so cannot be resolved offline",
+    ),
     (
         "kafka-consumer-groups.sh --bootstrap-server localhost:9092 --group billing --topic orders \
          \\\n    --reset-offsets --to-datetime 2027-03-01T06:00:00.000Z --execute",
