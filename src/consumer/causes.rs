@@ -4,6 +4,9 @@ use std::error::Error as StdError;
 
 use sqlx::{error::DatabaseError, postgres::PgDatabaseError};
 
+/// A boxed error of any type. The error type of a handler must be convertible into it.
+pub type BoxError = Box<dyn StdError + Send + Sync>;
+
 pub(super) type AnyError = dyn StdError + 'static;
 
 /// Returns the error itself, and then each of its sources.

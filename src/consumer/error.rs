@@ -3,7 +3,7 @@
 use std::{error::Error as StdError, fmt, sync::Arc, time::Duration};
 
 use super::{
-    causes,
+    causes::{self, BoxError},
     classify::{self, Stage},
     failure::Request,
     kind::ErrorKind,
@@ -15,9 +15,6 @@ const MISSING_INBOX_REMEDY: &str =
 
 const POOL_TIMEOUT_REMEDY: &str = "check whether the server accepts new connections, and whether \
     the pool's connections are all in use or have gone silent";
-
-/// A boxed error of any type. The error type of a handler must be convertible into it.
-pub type BoxError = Box<dyn StdError + Send + Sync>;
 
 /// The error that is returned when a message could not be processed.
 ///

@@ -29,7 +29,8 @@ use self::{
 use super::{
     backoff::Backoff,
     batch::{self, SplitWarnings},
-    error::{BoxError, Error},
+    causes::BoxError,
+    error::Error,
     kind::ErrorKind,
     lock,
     message::Message,

@@ -37,7 +37,8 @@ mod transaction;
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-pub use error::{BoxError, Error};
+pub use causes::BoxError;
+pub use error::Error;
 pub use failure::Failure;
 pub use inbox::{Inbox, Isolation};
 pub use kind::ErrorKind;

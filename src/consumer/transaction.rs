@@ -18,8 +18,9 @@ use tokio::{
 };
 
 use super::{
+    causes::BoxError,
     classify::{self, Stage},
-    error::{BoxError, Error},
+    error::Error,
     kind::ErrorKind,
     pool::PooledConnection,
     retry_rules::Blame,

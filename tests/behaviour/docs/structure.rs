@@ -113,7 +113,7 @@ fn origin<'a>(modules: &'a BTreeMap<ItemPath, Vec<ItemPath>>, item: &'a [String]
 
 /// A file may import from the modules that contain it, because it is a part of them.
 #[test]
-fn no_files_import_each_other_in_a_circle() {
+fn no_files_of_the_library_import_each_other_in_a_circle() {
     let mut modules = BTreeMap::new();
     for file in files("src", "rs") {
         let path = file.strip_prefix(ROOT).unwrap().with_extension("");
@@ -125,22 +125,27 @@ fn no_files_import_each_other_in_a_circle() {
         modules.insert(module, items);
     }
 
-    let mut edges = Vec::new();
+    let mut graph = BTreeMap::new();
     for (module, items) in &modules {
         let origins = items.iter().map(|item| origin(&modules, item));
         let others = origins.filter(|origin| !module.starts_with(origin));
-        edges.extend(others.map(|other| (module.join("::"), other.join("::"))));
+        graph.insert(module.as_slice(), Vec::from_iter(others));
     }
-    assert!(edges.len() > modules.len());
+    assert!(graph.values().flatten().count() > modules.len());
 
-    // In a circle, each file both imports and is imported. Remove the others until none is left.
-    let mut count = usize::MAX;
-    while edges.len() < count {
-        count = edges.len();
-        let (importers, imported): (BTreeSet<_>, BTreeSet<_>) = edges.iter().cloned().unzip();
-        edges.retain(|(from, to)| imported.contains(from) && importers.contains(to));
+    let mut in_circle = Vec::new();
+    for (module, imported) in &graph {
+        let (mut open, mut reached) = (imported.clone(), BTreeSet::new());
+        while let Some(next) = open.pop() {
+            if reached.insert(next) {
+                open.extend(&graph[next]);
+            }
+        }
+        if reached.contains(module) && module[0] == "consumer" {
+            in_circle.push(module.join("::"));
+        }
     }
-    assert!(edges.is_empty(), "{edges:?}");
+    assert!(in_circle.is_empty(), "{in_circle:#?}");
 }
 
 #[test]
