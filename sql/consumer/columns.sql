@@ -23,12 +23,12 @@ with recursive typed as (
       where a.attrelid = i.indrelid and a.attnum = any (i.indkey[0:i.indnkeyatts - 1])
       order by a.attname) as columns,
     i.indisunique and i.indexprs is null and i.indpred is null as is_plain,
-    i.indisvalid as is_valid,
-    tables.depth
-  from tables join pg_catalog.pg_index as i on i.indrelid = tables.oid
-  where i.indisunique or i.indisexclusion
+    i.indisvalid and i.indrelid in (select oid from tables where depth <= 1) as may_be_key
+  from pg_catalog.pg_index as i
+  -- With a join instead of the array, many partitions would make the planner start the slow JIT.
+  where i.indrelid = any (array(select oid from tables)) and (i.indisunique or i.indisexclusion)
 ), keys as (
-  select distinct columns from indexes where is_plain and is_valid and depth <= 1
+  select distinct columns from indexes where is_plain and may_be_key
 )
 select c.attname::text as name,
   pg_catalog.format_type(c.type, -1) as type,
