@@ -278,21 +278,16 @@ async fn a_dead_letter_that_is_sent_twice_is_stored_once() {
 }
 
 #[tokio::test]
-async fn a_header_that_kills_the_client_ends_the_run_and_the_next_start_names_its_message() {
+async fn a_carriage_return_in_a_header_arrives_as_a_space() {
     let (broker, database) = (start().await, prepared().await);
-    broker.publish(&numbered(0..50, 50)).await;
     broker.publish_with_city(b"Ko\rln").await;
-    broker.publish(&numbered(50..100, 100)).await;
 
-    for cause in ["client has stopped working", "nats stream rmm orders 51"] {
-        let error = refusal(consumer(&database.pool), broker.source().await).await;
-        assert!(error.contains(cause), "{error}");
-    }
-
-    broker.remove(51).await;
-    let run = consumer(&database.pool).run(broker.source().await, worked(&database, 100), work);
+    let handler = async |transaction, delivery: Delivery| {
+        assert_eq!(delivery.header("city"), Some("Ko ln"));
+        work(transaction, delivery).await
+    };
+    let run = consumer(&database.pool).run(broker.source().await, worked(&database, 1), handler);
     run.await.unwrap();
-    assert_worked_once_in_order(&database, 100).await;
 }
 
 #[tokio::test]

@@ -31,10 +31,9 @@ use crate::consumer::BoxError;
 /// because each restart of the process counts towards that limit.
 ///
 /// The `async-nats` client drops its connection when it receives a header that is not valid UTF-8,
-/// and stops working when it receives a header that contains a carriage return. In both cases,
-/// [`Consumer::run`](super::Consumer::run) returns an error. Each time that the source connects, it
-/// searches the unacknowledged messages for such a header. If it finds one, its error gives the
-/// sequence number of the message that you must remove.
+/// and [`Consumer::run`](super::Consumer::run) then returns an error. Each time that the source
+/// connects, it searches the unacknowledged messages for such a header. If it finds one, its error
+/// gives the sequence number of the message that you must remove.
 ///
 /// # Examples
 /// Three objects must already exist in NATS: the stream, a durable pull consumer with the ack
@@ -284,9 +283,8 @@ impl Source for NatsSource {
         }
         if pull::has_died(&self.context.client()) {
             return Err(SourceError::permanent(
-                "the NATS client has stopped working or was closed. One possible cause is a \
-                 message header that contains a carriage return. Start the consumer again with a \
-                 new client; if there is such a message, the next error identifies it",
+                "the NATS client has stopped working or was closed; start the consumer again with \
+                 a new client",
             ));
         }
 

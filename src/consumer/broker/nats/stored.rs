@@ -119,8 +119,8 @@ impl StoredMessages {
         let stream = &self.stream;
         Err(SourceError::permanent(format!(
             "the NATS client cannot parse message {sequence} of the stream {stream:?}, for example \
-             because a header is not valid UTF-8 or contains a carriage return; remove the message \
-             with `nats stream rmm {stream} {sequence}`"
+             because a header is not valid UTF-8; remove the message with \
+             `nats stream rmm {stream} {sequence}`"
         )))
     }
 }
