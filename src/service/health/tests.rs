@@ -11,9 +11,13 @@ use super::{
 use crate::service::{
     error::{Error, ErrorKind},
     fixtures::{self, Facts, at, cases, unchanged},
-    inbox::{Day, Defect, Inbox, OnExpiry, Partition, Policy, Settings, Stage},
+    inbox::{Day, Defect, Expiry, Inbox, OnExpiry, Partition, Policy, Settings, Stage, Stuck},
     plan::plan,
-    postgres::{RunRecord, StepRecord, catalog::statistics::Statistics, store::runs::StepOutcome},
+    postgres::{
+        RunRecord, StepRecord,
+        catalog::statistics::Statistics,
+        store::{inboxes::Postponement, runs::StepOutcome},
+    },
     run::command::Command,
 };
 
@@ -217,6 +221,42 @@ fn many_partitions_that_cannot_be_removed_are_one_problem() {
         only_problem(&evidence).title,
         "inbox1: 2 expired partitions cannot be removed"
     );
+}
+
+#[test]
+fn no_warning_hides_a_removal_that_has_been_stuck_for_a_week() {
+    let (since, last_seen) = (at(15, 12), at(22, 12));
+    let stuck = |inbox: &mut Inbox| {
+        add_partition(inbox, -20, Stage::Attached);
+        inbox.partitions[0].expiry = Some(Expiry {
+            stuck: Some(Stuck { since, last_seen }),
+            ..Expiry::new(Duration::ZERO, last_seen)
+        });
+    };
+    let wait_for_standby = |evidence: &mut Evidence| {
+        let observation = &mut evidence.observation;
+        observation.server.has_standby = true;
+        observation.max_postponement = fixtures::DAY;
+        let postponement = Postponement {
+            since,
+            is_repeated: true,
+        };
+        observation
+            .postponements
+            .insert(observation.inboxes[0].stored.id, postponement);
+    };
+    let failed_run = RunRecord {
+        error: Some(Error::shutting_down()),
+        ..RunRecord::default()
+    };
+    cases! {
+        given evidence = with_refused_run(evidence_of(1, stuck));
+        check judge(&evidence).iter().find(|it| it.is_stuck_removal()).map(|it| it.kind);
+
+        unchanged() => Some(ProblemKind::Removal);
+        wait_for_standby(&mut evidence) => Some(ProblemKind::Removal);
+        evidence.last_run = Some(failed_run) => Some(ProblemKind::OverduePartition);
+    }
 }
 
 #[test]

@@ -108,6 +108,10 @@ async fn an_inbox_is_repaired_if_another_schema_takes_the_name_of_one_of_its_own
 #[ignore = "slow"]
 async fn an_inbox_is_repaired_whatever_takes_the_name_of_a_partition_or_of_its_filter() {
     let scenario = two_inboxes().await;
+    // The views would otherwise block the removal of their partitions for over a week.
+    scenario
+        .ok(&["policy", "--inbox=shop.inbox", "--retention=30d"])
+        .await;
     let newest_filter = r"select relname::text from pg_class where relname ~ '^inbox_filter_\d+$'
         and relkind = 'r' order by oid desc limit 1";
     for (number, successor) in SUCCESSORS.into_iter().enumerate() {
