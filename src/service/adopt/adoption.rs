@@ -6,6 +6,7 @@ use std::time::Duration;
 use chrono::{DateTime, Utc};
 
 use super::{
+    AdoptionRequest,
     breaking_statements::{Search, Visibility},
     choose_key::choose_key,
     facts::Source,
@@ -23,31 +24,14 @@ use crate::{
     service::{
         error::{Error, Result},
         format,
-        inbox::{Identifier, Parent, QualifiedName, Settings},
+        inbox::Parent,
         inspect::check_layout,
         postgres::{Session, Store, catalog, run_lock, store},
-        run::{Context, command::Command},
     },
 };
 
 pub(crate) struct Adoption {
-    pub(crate) context: Context,
-    /// The command as the operator has typed it, from which a finding builds the next one.
-    pub(crate) invocation: Command,
-    pub(crate) name: QualifiedName,
-    /// Empty if the key is to be read from the table.
-    pub(crate) key: Vec<Identifier>,
-    pub(crate) settings: Settings,
-    /// The longest that inserts wait at a time.
-    pub(crate) lock_timeout: Duration,
-    /// Whether the operator has confirmed that the subscribers of the table are prepared.
-    pub(crate) are_subscribers_ready: bool,
-    /// Whether to adopt although statements are in use that can fail afterwards.
-    pub(crate) ignores_statements: bool,
-    /// Whether to keep further unique keys, although only the partitions can enforce them.
-    pub(crate) accepts_differences: bool,
-    /// How long to watch the consumers first. `None` for the default, and zero for not at all.
-    pub(crate) watch: Option<Duration>,
+    pub(crate) request: AdoptionRequest,
     /// When [`Self::apply`] began to change the table. Even its first step can make consumers fail.
     pub(crate) began_at: Option<DateTime<Utc>>,
 }
@@ -63,13 +47,13 @@ impl Adoption {
     /// 3. The watch must see an insert, unless the table has never had a row or the operator has
     ///    switched the watch off. [`Self::apply`] checks that.
     pub(crate) async fn assess(&self, session: &mut Session) -> Result<AdoptionPlan> {
-        let table = catalog::table(session, &self.name).await?;
+        let table = catalog::table(session, &self.request.name).await?;
         let mut plan = self.plan(session, &table).await?;
         if plan.is_done() || plan.report.readiness == Readiness::Refused {
             return Ok(plan);
         }
 
-        if self.settings.retention.is_none()
+        if self.request.settings.retention.is_none()
             && let Some(finding) = stored_rows::check_retention(session, &table).await?
         {
             plan.report.add([finding]);
@@ -116,7 +100,7 @@ impl Adoption {
         on_converted: impl FnOnce(&AdoptionPlan),
     ) -> Result<()> {
         let traffic = self.observe(session, &progress).await?;
-        let table = catalog::table(session, &self.name).await?;
+        let table = catalog::table(session, &self.request.name).await?;
         self.began_at = self.must_replace(&table).then(clock::now);
         if let Some(plan) = self.apply_steps(session, &table, &progress).await? {
             on_converted(&plan);
@@ -131,13 +115,6 @@ impl Adoption {
         Ok(())
     }
 
-    /// The command that makes the inbox an ordinary table again.
-    pub(crate) fn undo_command(&self) -> Command {
-        self.base_command()
-            .with("adopt --undo")
-            .with_inbox(&self.name)
-    }
-
     /// What to do if the consumers fail with the new inbox.
     pub(crate) fn recovery_advice(&self, has_undo: bool) -> String {
         let mut text = String::from(
@@ -145,7 +122,10 @@ impl Adoption {
              skip the failed messages. Then correct them",
         );
         if has_undo {
-            text += &format!(", or convert the inbox back with {}", self.undo_command());
+            text += &format!(
+                ", or convert the inbox back with {}",
+                self.request.undo_command()
+            );
         }
         if let Some(began_at) = self.began_at {
             text += &format!(". The conversion began at {}", format::timestamp(began_at));
@@ -161,9 +141,9 @@ impl Adoption {
         progress: &impl Fn(&str),
     ) -> Result<Option<Traffic>> {
         lock_adoptions(session).await?;
-        watch::remove_all(session, self.lock_timeout).await?;
+        watch::remove_all(session, self.request.lock_timeout).await?;
 
-        let table = &catalog::table(session, &self.name).await?;
+        let table = &catalog::table(session, &self.request.name).await?;
         if !self.must_replace(table) {
             return Ok(None);
         }
@@ -172,7 +152,7 @@ impl Adoption {
             return Ok(None);
         };
 
-        let key = choose_key(table, &source, &self.key, &self.invocation).ok();
+        let key = choose_key(table, &source, &self.request.key, &self.request.invocation).ok();
         let search = self.statement_search(table);
         let watch = self.watch_on(table);
         let traffic = watch
@@ -206,8 +186,11 @@ impl Adoption {
             last_plan = Some(plan);
         }
 
-        let description = format!("adopt {}", self.name);
-        let event = self.context.event_sql(Some(&self.name), description);
+        let description = format!("adopt {}", self.request.name);
+        let event = self
+            .request
+            .context
+            .event_sql(Some(&self.request.name), description);
         store::write(session, vec![event]).await?;
         Ok(last_plan)
     }
@@ -227,7 +210,7 @@ impl Adoption {
             "confirm that inserts continue (waiting for up to {seconds} s)"
         ));
 
-        let inbox = catalog::table(session, &self.name).await?;
+        let inbox = catalog::table(session, &self.request.name).await?;
         let watch = self.watch_on(&inbox);
         let outcome = watch.wait_for_commit(session, max_silence).await;
         let confirmation = match outcome.as_ref().map(|outcome| traffic.judge(*outcome)) {
@@ -258,7 +241,7 @@ impl Adoption {
         let message = format!(
             "{} is now an inbox, but its inserts have stopped: consumers were inserting before \
              the conversion, and in the {} s since then, {evidence}",
-            self.name,
+            self.request.name,
             wait.as_secs()
         );
 
@@ -266,19 +249,19 @@ impl Adoption {
         let hint = format!(
             "Check your consumers' logs for errors. {} If you keep the inbox, run {}",
             self.recovery_advice(inbox.is_guarded()),
-            self.base_command().with("run")
+            self.request.base_command().with("run")
         );
         Error::refused(message, hint)
     }
 
     /// Whether a new table must take the name of this one, which can break the consumers.
     fn must_replace(&self, table: &Parent) -> bool {
-        check_layout(table, self.settings.partition_by).is_err()
+        check_layout(table, self.request.settings.partition_by).is_err()
     }
 
     /// How long to watch the consumers. `None` for not at all.
     fn watch_length(&self, source: &Source) -> Option<Duration> {
-        match self.watch {
+        match self.request.watch {
             Some(Duration::ZERO) => None,
             Some(length) => Some(length),
             // A table that has never had a row has no consumers to watch.
@@ -323,45 +306,41 @@ impl Adoption {
         text
     }
 
-    fn base_command(&self) -> Command {
-        Command::for_database(&self.context.database)
-    }
-
     fn statement_search<'a>(&self, table: &'a Parent) -> Search<'a> {
         Search {
             table,
-            partition_by: self.settings.partition_by.unwrap_or_default(),
-            is_overridden: self.ignores_statements,
+            partition_by: self.request.settings.partition_by.unwrap_or_default(),
+            is_overridden: self.request.ignores_statements,
         }
     }
 
     fn watch_on<'a>(&self, table: &'a Parent) -> Watch<'a> {
         Watch {
             table,
-            lock_timeout: self.lock_timeout,
+            lock_timeout: self.request.lock_timeout,
         }
     }
 
     /// Plans the steps that are left. Fails if the table no longer fits.
     async fn plan_again(&self, session: &mut Session) -> Result<AdoptionPlan> {
-        let table = catalog::table(session, &self.name).await?;
+        let table = catalog::table(session, &self.request.name).await?;
         let plan = self.plan(session, &table).await?;
         plan.report.require_ready(format!(
             "{} cannot be adopted in its current state.",
-            self.name
+            self.request.name
         ))?;
         Ok(plan)
     }
 
     /// Decides whether the table fits, and plans the steps that are left. It changes nothing.
     async fn plan(&self, session: &mut Session, table: &Parent) -> Result<AdoptionPlan> {
-        match check_layout(table, self.settings.partition_by) {
-            Ok(key) => manage::plan(self, session, table, key).await,
+        match check_layout(table, self.request.settings.partition_by) {
+            Ok(key) => manage::plan(&self.request, session, table, key).await,
             Err(defect) if defect.is_other_version() => Err(Error::refused(
-                format!("{}: {defect}", self.name),
+                format!("{}: {defect}", self.request.name),
                 "Run `inboxd status` to see the remedy",
             )),
-            Err(_) => replace::plan(self, session, table).await,
+            Err(_) => replace::plan(&self.request, session, table).await,
         }
     }
 }

@@ -5,7 +5,7 @@ use chrono::{DateTime, Utc};
 use uuid::Uuid;
 
 use super::{
-    Adoption,
+    AdoptionRequest,
     facts::Source,
     plan::{AdoptionPlan, check_control_schema, check_ids, plan_schema, require_usable_policy},
     refusals,
@@ -28,17 +28,17 @@ use crate::service::{
 };
 
 pub(super) async fn plan(
-    adoption: &Adoption,
+    request: &AdoptionRequest,
     session: &mut Session,
     table: &Parent,
     key: Key,
 ) -> Result<AdoptionPlan> {
-    let key = key_of_partitioned(adoption, table, key)?;
+    let key = key_of_partitioned(request, table, key)?;
     // A plan that is ready and has no steps means that the table is an inbox already.
     if table.is_managed() {
         let change = table
             .stored_policy()
-            .and_then(|stored| adoption.settings.pending_change(&stored.policy));
+            .and_then(|stored| request.settings.pending_change(&stored.policy));
         let consequence = change.map(|change| format!("The stored policy changes: {change}."));
         return Ok(AdoptionPlan {
             key: key.names(),
@@ -49,7 +49,7 @@ pub(super) async fn plan(
 
     let source = Source::read(session, table).await?;
     let server = catalog::server_state(session).await?;
-    let mut inbox = describe_partitioned(adoption, table.clone(), key, server.now);
+    let mut inbox = describe_partitioned(request, table.clone(), key, server.now);
 
     let mut report = Report::default();
     report.add(refusals::check_owner(table));
@@ -73,7 +73,7 @@ pub(super) async fn plan(
         schemas::choose(
             session,
             &mut inbox,
-            &adoption.settings,
+            &request.settings,
             other_planned_inboxes,
         )
         .await?;
@@ -119,12 +119,12 @@ fn first_removal_note(mut inbox: Inbox, now: DateTime<Utc>) -> Option<String> {
 
 /// Returns the key of a table that already has the shape of an inbox. Fails if `--key` differs
 /// from `found`, unless it names another unique key of a UUIDv7 table that is not managed yet.
-fn key_of_partitioned(adoption: &Adoption, table: &Parent, found: Key) -> Result<Key> {
-    if adoption.key.is_empty() {
+fn key_of_partitioned(request: &AdoptionRequest, table: &Parent, found: Key) -> Result<Key> {
+    if request.key.is_empty() {
         return Ok(found);
     }
 
-    if let Some(wanted) = Key::new(table, &adoption.key) {
+    if let Some(wanted) = Key::new(table, &request.key) {
         if wanted.is_same(&found) {
             return Ok(found);
         }
@@ -139,21 +139,26 @@ fn key_of_partitioned(adoption: &Adoption, table: &Parent, found: Key) -> Result
     Err(Error::refused(
         format!(
             "the message key of {} is {found}, and cannot be changed",
-            adoption.name
+            request.name
         ),
-        refusals::key_change_hint(table, &adoption.undo_command()),
+        refusals::key_change_hint(table, &request.undo_command()),
     ))
 }
 
 /// Describes the inbox that an already partitioned table becomes. It keeps its partitions.
-fn describe_partitioned(adoption: &Adoption, table: Parent, key: Key, now: DateTime<Utc>) -> Inbox {
+fn describe_partitioned(
+    request: &AdoptionRequest,
+    table: Parent,
+    key: Key,
+    now: DateTime<Utc>,
+) -> Inbox {
     // The default retention could drop existing partitions that were meant to be kept for longer.
     let policy = if table.partition_relations.is_empty() {
         Policy::default()
     } else {
         Policy::unknown()
     };
-    let mut stored = StoredPolicy::new(Uuid::new_v4(), adoption.name.clone(), policy);
+    let mut stored = StoredPolicy::new(Uuid::new_v4(), request.name.clone(), policy);
     stored.other_keys = key.count_other_keys(&table);
     // Partitions that expired long ago are not overdue until runs have had time to remove them.
     stored.changed_at = Some(now);
@@ -166,7 +171,7 @@ fn describe_partitioned(adoption: &Adoption, table: Parent, key: Key, now: DateT
 
     let settings = Settings {
         partition_by: table.partition_by(),
-        ..adoption.settings.clone()
+        ..request.settings.clone()
     };
     Inbox::planned(table, key, stored, &settings)
 }

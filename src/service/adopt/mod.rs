@@ -15,6 +15,7 @@ mod plan;
 mod refusals;
 mod replace;
 mod report;
+mod request;
 mod standby;
 mod step;
 mod stored_rows;
@@ -32,6 +33,7 @@ pub(crate) use self::{
     plan::AdoptionPlan,
     refusals::WAY_BACK,
     report::{Readiness, Report},
+    request::AdoptionRequest,
     step::step_progress,
     undo::{Undo, Undone},
     watch::{MAX_WATCH_LENGTH, remove_abandoned_watch},

@@ -4,7 +4,7 @@
 use uuid::Uuid;
 
 use super::{
-    Adoption,
+    AdoptionRequest,
     choose_key::{check_other_keys, choose_key},
     facts::{Definitions, Source},
     forecast::Forecast,
@@ -30,20 +30,20 @@ use crate::service::{
 };
 
 pub(super) async fn plan(
-    adoption: &Adoption,
+    request: &AdoptionRequest,
     session: &mut Session,
     table: &Parent,
 ) -> Result<AdoptionPlan> {
     let source = Source::read(session, table).await?;
     let mut report = Report::default();
-    report.add(check_table(adoption, table, &source));
+    report.add(check_table(request, table, &source));
     report.add(check_control_schema(session, table).await?);
-    let Some(key) = choose_key_unless_refused(adoption, table, &source, &mut report) else {
+    let Some(key) = choose_key_unless_refused(request, table, &source, &mut report) else {
         return Ok(AdoptionPlan::without_steps(report, &source));
     };
 
-    let settings = new_inbox_settings(adoption, table, &source);
-    let mut inbox = describe_new_inbox(adoption, table, &source, key, &settings);
+    let settings = new_inbox_settings(request, table, &source);
+    let mut inbox = describe_new_inbox(request, table, &source, key, &settings);
     let other_planned_inboxes = &[];
     schemas::choose(session, &mut inbox, &settings, other_planned_inboxes).await?;
     report.add(check_ids(session, &inbox).await?);
@@ -65,11 +65,11 @@ pub(super) async fn plan(
         // Only the first step chooses the day, so the later ones need not read the table.
         has_rows: source.progress.is_some() || stored_rows::has_rows(session, table).await?,
         today: Day::containing(server.now),
-        lock_timeout: adoption.lock_timeout,
+        lock_timeout: request.lock_timeout,
     };
     steps.extend(switch.steps());
 
-    add_warnings_and_notes(adoption, &mut report, &inbox, &source, &server);
+    add_warnings_and_notes(request, &mut report, &inbox, &source, &server);
     report.notes.extend(wraparound_notes(session, &inbox).await);
     let usage = Usage::read(session, table).await?;
 
@@ -88,22 +88,22 @@ pub(super) async fn plan(
 }
 
 /// The findings that prevent replacing the table, whatever its key is.
-fn check_table(adoption: &Adoption, table: &Parent, source: &Source) -> Vec<Finding> {
+fn check_table(request: &AdoptionRequest, table: &Parent, source: &Source) -> Vec<Finding> {
     // The other findings would be about Citus's own triggers, or about those of a former inbox.
     if let Some(refusal) =
         refusals::check_citus(table).or_else(|| refusals::check_uuidv7_inbox(table))
     {
         return vec![refusal];
     }
-    let partition_by = adoption.settings.partition_by.unwrap_or_default();
+    let partition_by = request.settings.partition_by.unwrap_or_default();
     let mut found = refusals::check_table(table, source);
     found.extend(refusals::check_future_defects(table, partition_by));
     found.extend(refusals::check_partition_schema(
         table,
         source,
-        &adoption.settings,
+        &request.settings,
     ));
-    if !adoption.are_subscribers_ready {
+    if !request.are_subscribers_ready {
         found.extend(refusals::check_subscribers(source));
     }
     found
@@ -112,19 +112,19 @@ fn check_table(adoption: &Adoption, table: &Parent, source: &Source) -> Vec<Find
 /// Chooses the key, and adds any finding about it to the report. Returns `None` if there is no
 /// key, or if the report has a refusal for any reason.
 fn choose_key_unless_refused(
-    adoption: &Adoption,
+    request: &AdoptionRequest,
     table: &Parent,
     source: &Source,
     report: &mut Report,
 ) -> Option<Key> {
-    let key = match choose_key(table, source, &adoption.key, &adoption.invocation) {
+    let key = match choose_key(table, source, &request.key, &request.invocation) {
         Ok(key) => key,
         Err(finding) => {
             report.add([finding]);
             return None;
         }
     };
-    match adoption.settings.partition_by.unwrap_or_default() {
+    match request.settings.partition_by.unwrap_or_default() {
         PartitionBy::MessageId => report.add(refusals::check_uuid_key(&key, source)),
         PartitionBy::InboxDay => {
             report.add(refusals::check_published_identity(table, &key, source));
@@ -132,7 +132,7 @@ fn choose_key_unless_refused(
                 table,
                 source,
                 &key,
-                adoption.accepts_differences,
+                request.accepts_differences,
             ));
         }
     }
@@ -145,8 +145,8 @@ fn choose_key_unless_refused(
 
 /// Returns the settings of the new inbox. An interrupted adoption keeps the partition schema
 /// with which it has begun.
-fn new_inbox_settings(adoption: &Adoption, table: &Parent, source: &Source) -> Settings {
-    let mut settings = adoption.settings.clone();
+fn new_inbox_settings(request: &AdoptionRequest, table: &Parent, source: &Source) -> Settings {
+    let mut settings = request.settings.clone();
     if let Some(function) = source.day_function(table) {
         settings.partition_schema = Some(function.schema);
     }
@@ -155,13 +155,13 @@ fn new_inbox_settings(adoption: &Adoption, table: &Parent, source: &Source) -> S
 
 /// The inbox as it will be, with the old table as its only partition.
 fn describe_new_inbox(
-    adoption: &Adoption,
+    request: &AdoptionRequest,
     table: &Parent,
     source: &Source,
     key: Key,
     settings: &Settings,
 ) -> Inbox {
-    let stored = StoredPolicy::new(Uuid::new_v4(), adoption.name.clone(), Policy::default());
+    let stored = StoredPolicy::new(Uuid::new_v4(), request.name.clone(), Policy::default());
     let parent = Parent {
         // The new table starts without the old one's partitioning and unique keys.
         objects: None,
@@ -194,7 +194,7 @@ fn describe_new_inbox(
 }
 
 fn add_warnings_and_notes(
-    adoption: &Adoption,
+    request: &AdoptionRequest,
     report: &mut Report,
     inbox: &Inbox,
     source: &Source,
@@ -204,8 +204,8 @@ fn add_warnings_and_notes(
     report.add(warnings::check_structure(inbox, source));
     report.add(warnings::check_lock_table(inbox, source, server));
 
-    let undo = adoption.undo_command();
-    let lock_timeout = adoption.context.lock_timeout.unwrap_or(SHORT_LOCK_TIMEOUT);
+    let undo = request.undo_command();
+    let lock_timeout = request.context.lock_timeout.unwrap_or(SHORT_LOCK_TIMEOUT);
     report
         .notes
         .extend(warnings::notes(inbox, source, server, &undo, lock_timeout));

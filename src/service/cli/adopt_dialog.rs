@@ -13,7 +13,9 @@ use super::{
     texts,
 };
 use crate::service::{
-    adopt::{Adoption, AdoptionPlan, Readiness, Report, Undo, Undone, step_progress},
+    adopt::{
+        Adoption, AdoptionPlan, AdoptionRequest, Readiness, Report, Undo, Undone, step_progress,
+    },
     format,
     health::Snapshot,
     inbox::{Parent, PartitionBy, QualifiedName},
@@ -72,7 +74,10 @@ pub(super) async fn ask_and_adopt(
             }
             let mut session = context.database.connect().await?;
             adoption.observe(&mut session, &print_progress).await?;
-            bail!("{} was not adopted, for the reasons above", adoption.name);
+            bail!(
+                "{} was not adopted, for the reasons above",
+                adoption.request.name
+            );
         }
         bail!("{}", answer.trim_end());
     }
@@ -87,7 +92,7 @@ pub(super) async fn ask_and_adopt(
         print_note(warning + &answer);
     } else {
         print_note(consumer_change_text(&plan) + &summarize(&adoption, &plan));
-        let name = &adoption.name;
+        let name = &adoption.request.name;
         confirm(format!("For more details, use --dry-run. Adopt {name}?")).await?;
     }
 
@@ -106,7 +111,7 @@ pub(super) async fn ask_and_adopt(
 
 /// Plans in a session of its own, so that none stays open while the operator decides.
 async fn plan_adoption(adoption: &Adoption) -> Result<AdoptionPlan> {
-    let mut session = adoption.context.database.connect().await?;
+    let mut session = adoption.request.context.database.connect().await?;
     Ok(adoption.assess(&mut session).await?)
 }
 
@@ -125,7 +130,7 @@ pub(super) fn next_steps(adoption: &Adoption, snapshot: &Snapshot) -> String {
             adoption.recovery_advice(is_guarded)
         );
     }
-    text + &texts::next_steps(&snapshot.inboxes, &adoption.context)
+    text + &texts::next_steps(&snapshot.inboxes, &adoption.request.context)
 }
 
 /// Undoes the adoption. It asks for confirmation only on a terminal, so scripts need no `--yes`.
@@ -202,7 +207,7 @@ async fn choose_table(context: &Context, options: &Adopt) -> Result<QualifiedNam
 
 async fn prepare_adoption(context: &Context, options: &Adopt) -> Result<Adoption> {
     let name = choose_table(context, options).await?;
-    Ok(Adoption {
+    let request = AdoptionRequest {
         invocation: invocation(),
         settings: context.scope.settings_for(&name),
         name,
@@ -212,8 +217,11 @@ async fn prepare_adoption(context: &Context, options: &Adopt) -> Result<Adoption
         ignores_statements: options.ignore_statements,
         accepts_differences: options.accept_differences,
         watch: options.watch,
-        began_at: None,
         context: context.clone(),
+    };
+    Ok(Adoption {
+        request,
+        began_at: None,
     })
 }
 
@@ -261,7 +269,7 @@ fn changes_text(plan: &AdoptionPlan) -> String {
 }
 
 fn readiness_text(adoption: &Adoption, plan: &AdoptionPlan) -> String {
-    let name = &adoption.name;
+    let name = &adoption.request.name;
     let key = format::tuple(&plan.key);
     if plan.is_done() {
         return format!("{name} is already an inbox. Its message key is {key}.");

@@ -28,7 +28,7 @@ use crate::service::{
     },
     inbox::Identifier,
     inspect::UnusableTable,
-    postgres::{RunRecord, Session, Store, messages::Message, waits::WaitLog},
+    postgres::{RunRecord, Session, Store, WaitLog, messages::Message},
     run::{self, Context, FinishedRun},
 };
 
@@ -350,7 +350,9 @@ async fn show_adoption(
 
 async fn adopt_and_run(context: &Context, options: &Adopt) -> Result<Output> {
     let (adoption, plan) = adopt_dialog::ask_and_adopt(context, options).await?;
-    let context = context.clone().limited_to(Some(adoption.name.clone()));
+    let context = context
+        .clone()
+        .limited_to(Some(adoption.request.name.clone()));
     let FinishedRun { record, session } = run::run(&context).await?;
     let snapshot = check_and_record(&context, session).await;
 

@@ -200,8 +200,9 @@ impl Checker {
             .is_none_or(|cache| cache.version != version);
         let metadata = self.load_metadata(version, scope).await?;
 
-        let observation = metadata.observe(&mut self.session, context, server).await?;
-        context.note_gaps(&observation);
+        let observation = context
+            .observe_with(&mut self.session, server, metadata)
+            .await?;
         let refresh = if has_changed {
             Refresh::Everything
         } else {

@@ -2,7 +2,7 @@
 
 use chrono::{DateTime, Utc};
 
-use super::{gaps, problems};
+use super::events;
 use crate::service::{
     error::Result,
     inbox::{QualifiedName, Scope},
@@ -110,9 +110,9 @@ fn event_of_change(
 
     let event = match transition {
         Transition::Began if first.is_gap() => return None,
-        Transition::Began => problems::began_event(first, &inboxes),
-        Transition::Ended if first.is_gap() => gaps::ended_event(first, &inboxes, at),
-        Transition::Ended => problems::ended_event(first, &inboxes, at),
+        Transition::Began => events::problem_began(first, &inboxes),
+        Transition::Ended if first.is_gap() => events::gap_ended(first, &inboxes, at),
+        Transition::Ended => events::problem_ended(first, &inboxes, at),
     };
     Some(Event {
         at,

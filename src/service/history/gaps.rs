@@ -6,15 +6,14 @@
 
 use std::collections::HashMap;
 
-use chrono::{DateTime, TimeDelta, Utc};
+use chrono::{DateTime, Utc};
 use uuid::Uuid;
 
-use super::{Coverage, SeenProblems, title};
+use super::{Coverage, SeenProblems};
 use crate::service::{
-    format,
-    inbox::{Inbox, QualifiedName},
+    inbox::Inbox,
     postgres::{
-        Event, EventKind, OpenProblem,
+        OpenProblem,
         store::problems::{UNKNOWN_TIME, gap_key},
     },
 };
@@ -40,29 +39,5 @@ pub(crate) fn find(
         coverage: Coverage::Gaps {
             keys: inboxes.iter().map(gap_key).collect(),
         },
-    }
-}
-
-/// Returns the event that reports the period of a gap, and its cause.
-pub(super) fn ended_event(
-    gap: &OpenProblem,
-    inboxes: &[QualifiedName],
-    at: DateTime<Utc>,
-) -> Event {
-    let from = if gap.since == UNKNOWN_TIME {
-        "an unknown time".to_owned()
-    } else {
-        format::timestamp(gap.since)
-    };
-    // Timestamps are printed in whole seconds, so round the end up to cover the whole period.
-    let to = format::timestamp(at + TimeDelta::seconds(1));
-    let summary = format!(
-        "messages that were delivered again between {from} and {to} may have been processed twice"
-    );
-
-    Event {
-        detail: Some(format!("Cause: {}.", gap.title)),
-        // The caller sets the event's inboxes, because there can be several.
-        ..Event::new(EventKind::DeduplicationGap, None, title(inboxes, &summary))
     }
 }

@@ -6,8 +6,8 @@
 //! processes see it.
 
 mod changes;
+mod events;
 pub(crate) mod gaps;
-mod problems;
 
 pub(crate) use self::changes::{Coverage, SeenProblems, Transition};
 use crate::service::inbox::QualifiedName;

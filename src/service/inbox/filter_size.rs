@@ -3,7 +3,7 @@
 //! A fingerprint does not say which of two buckets it belongs to after a split, so both get a copy.
 //! Those copies stay until their segment expires, which makes growth expensive.
 
-use super::{Filter, Segment};
+use super::{Filter, Segment, filter::are_many_missing};
 
 /// A filter is sized for at most this many messages in an average bucket.
 const BUCKET_SIZE: i64 = 128;
@@ -129,11 +129,6 @@ impl Contents<'_> {
         let per_day = daily / busy_days.max(1);
         adopted + daily.max(per_day * lifetime_days)
     }
-}
-
-/// Whether more than 1% of the buckets have no row.
-pub(super) fn are_many_missing(missing: i64, buckets: i64) -> bool {
-    missing * 100 > buckets
 }
 
 /// The smallest power of two of buckets that holds the messages at this average size.

@@ -8,6 +8,7 @@ mod doubled;
 mod expiry;
 mod facts;
 mod filter;
+mod filter_planner;
 mod filter_size;
 mod guard_state;
 #[expect(clippy::module_inception, reason = "a type is in the file of its name")]
@@ -18,6 +19,7 @@ mod object_names;
 mod partition;
 mod policy;
 mod range;
+mod removal_rules;
 mod safeguards;
 mod settings;
 mod stored_policy;
@@ -28,13 +30,14 @@ pub(crate) use self::{
     day::Day,
     defect::{Defect, GuardDefect, MissingAccess},
     doubled::Doubled,
-    expiry::{Expiry, GracePeriod, RemovalRules, Stuck},
+    expiry::{Expiry, GracePeriod, Stuck},
     facts::{
         Attachment, Citus, Column, DAY_COLUMN, Descendant, Function, Index, Inheritance,
         LoginObstacle, OwnObjects, Owner, Parent, Publication, Relation, ReplicaIdentity,
         RoleFacts, SessionSetting, TableObject, Trigger,
     },
-    filter::{Filter, FilterPlanner, FilterProgress, NextFilter, PendingSegment, Segment},
+    filter::{Filter, FilterProgress, Segment},
+    filter_planner::{FilterPlanner, NextFilter, PendingSegment},
     guard_state::{BYPASSED, GuardState, OpenDays},
     inbox::Inbox,
     key::Key,
@@ -43,6 +46,7 @@ pub(crate) use self::{
     partition::{DetachedBy, Partition, PartitionRow, Stage},
     policy::{InvalidSetting, OnExpiry, PartitionBy, Policy},
     range::{Bound, Range, first_uuid, time_of_uuid},
+    removal_rules::RemovalRules,
     safeguards::Safeguards,
     settings::{Scope, Settings},
     stored_policy::{Loosening, StoredPolicy},

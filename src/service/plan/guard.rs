@@ -98,7 +98,7 @@ fn reason_to_distrust_filter(
     }
 
     let filter = guard.filter.as_ref()?;
-    if filter.is_restored(&inbox.parent) {
+    if filter.is_restored(&inbox.parent.table_version) {
         return Some(
             "the duplicate filter was built before the inbox was restored, and must be \
              rebuilt for the restored partitions",

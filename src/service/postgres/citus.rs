@@ -9,13 +9,15 @@
 //! 6. Citus can distribute each new schema. inboxd's own schemas must stay local.
 //! 7. With a foreign key to a reference table, Citus must change the shards one after the other.
 //! 8. Citus cannot run a subquery without columns, so a query on an inbox says `select 1 from`.
+//!
+//! `connection/citus.rs` has the statements that each session adds for 2, 5 and 6.
 
 use std::time::Duration;
 
 use chrono::{DateTime, TimeDelta, Utc};
 use serde::de::DeserializeOwned;
 
-use super::{Role, Script, Session, Sql, sql, sql_file};
+use super::{Role, Session, Sql, sql, sql_file};
 use crate::name::quote;
 use crate::service::{
     error::{Error, Result},
@@ -24,29 +26,6 @@ use crate::service::{
 
 /// Without this limit, Citus would wait half a minute for a worker that does not respond.
 const WORKER_TIMEOUT: Duration = Duration::from_secs(3);
-
-/// Keeps the schemas that this session creates on the coordinator.
-pub(super) async fn keep_schemas_local(session: &mut Session) -> Result<()> {
-    let turn_off_sharding = sql!(
-        "select set_config(name, 'off', false) from pg_settings
-         where name = 'citus.enable_schema_based_sharding'"
-    );
-    let script = Script::transaction(Role::Login, vec![turn_off_sharding]);
-    session.execute(&script).await
-}
-
-/// Gives the workers this transaction's `lock_timeout`. Without it, a statement would wait there
-/// for any open transaction, while inserts queue behind it. No other setting is passed on.
-pub(super) fn limit_locks_on_workers_sql(lock_timeout: Duration) -> Sql {
-    sql!(
-        "do $body$ begin
-           set local citus.propagate_set_commands = 'local';
-           set local lock_timeout = {lock_timeout};
-           set local citus.propagate_set_commands = 'none';
-         end $body$",
-        lock_timeout
-    )
-}
 
 /// The statement that must begin a transaction which changes the partitions of this inbox, if any.
 /// With a foreign key to a reference table, Citus must change the shards one after the other.
@@ -90,14 +69,6 @@ pub(crate) async fn check_new_table(session: &mut Session, table: &QualifiedName
         // distribute a schema.
         Ok(false) | Err(_) => Ok(Citus::Installed),
     }
-}
-
-/// Wraps a statement in `execute`, so that Citus sees it alone.
-pub(super) fn isolate_sql(statement: &Sql) -> Sql {
-    sql!(
-        "do $body$ begin execute {text}; end $body$",
-        text = statement.to_string()
-    )
 }
 
 /// Fails if a shard is unreachable. Citus must send a query for a range of ids to every shard.

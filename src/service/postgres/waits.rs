@@ -1,10 +1,6 @@
 //! Tells the operator of a command whom it is waiting for, and what they can do about it.
 
-use std::{
-    collections::BTreeSet,
-    sync::{Arc, Mutex, PoisonError},
-    time::{Duration, Instant},
-};
+use std::time::{Duration, Instant};
 
 use super::{
     Session,
@@ -13,23 +9,6 @@ use super::{
 
 /// A shorter wait is not worth a line.
 pub(crate) const LONG_WAIT: Duration = Duration::from_secs(3);
-
-/// The output for the waits of one command. All its sessions share it, so that each blocker is
-/// explained once.
-#[derive(Clone)]
-pub(crate) struct WaitLog {
-    print: fn(&str),
-    explained: Arc<Mutex<BTreeSet<String>>>,
-}
-
-impl WaitLog {
-    pub(crate) fn new(print: fn(&str)) -> Self {
-        Self {
-            print,
-            explained: Arc::default(),
-        }
-    }
-}
 
 /// A wait that consists of repeated attempts.
 pub(crate) struct Wait {
@@ -52,7 +31,7 @@ impl Wait {
     }
 }
 
-/// Explains the blockers that are new. It does nothing unless the session has a [`WaitLog`].
+/// Explains the blockers that are new. It does nothing unless the session has a `WaitLog`.
 pub(crate) async fn report(session: &mut Session, awaited: Awaited<'_>) {
     let Some(log) = session.wait_log.clone() else {
         return;
@@ -60,10 +39,8 @@ pub(crate) async fn report(session: &mut Session, awaited: Awaited<'_>) {
     // An error only costs the explanation, and must not stop the command.
     let blockers = blockers::find(session, awaited).await.unwrap_or_default();
 
-    let mut explained = log.explained.lock().unwrap_or_else(PoisonError::into_inner);
     for blocker in blockers {
-        if explained.insert(blocker.identity()) {
-            (log.print)(&format!("  waiting: {blocker}. {}.", blocker.choices()));
-        }
+        let explanation = format!("  waiting: {blocker}. {}.", blocker.choices());
+        log.explain_once(blocker.identity(), &explanation);
     }
 }

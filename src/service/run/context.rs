@@ -14,7 +14,11 @@ use super::{Metadata, Observation, standbys};
 use crate::service::{
     error::Result,
     inbox::{Inbox, QualifiedName, Scope, Settings},
-    postgres::{Audit, Database, Event, EventKind, Session, Sql, catalog, store},
+    postgres::{
+        Audit, Database, Event, EventKind, Session, Sql,
+        catalog::{self, ServerState},
+        store,
+    },
 };
 
 /// A database that this process maintains. Clones share the same in-memory state.
@@ -72,7 +76,25 @@ impl Context {
     pub(crate) async fn observe(&self, session: &mut Session) -> Result<Observation> {
         let server = catalog::server_state(session).await?;
         let metadata = Metadata::read(session, &self.scope).await?;
-        let observation = metadata.observe(session, self, server).await?;
+        self.observe_with(session, server, metadata).await
+    }
+
+    /// Like [`Self::observe`], for a caller that caches the metadata. Read `server` before the
+    /// metadata, so that the observation is not dated later than its facts.
+    pub(crate) async fn observe_with(
+        &self,
+        session: &mut Session,
+        server: ServerState,
+        metadata: Metadata,
+    ) -> Result<Observation> {
+        let mut observation = metadata.observe(session, &self.scope, server).await?;
+        observation.max_postponement = self.max_postponement;
+        observation.schedule_interval = self.schedule_interval;
+        for inbox in &mut observation.inboxes {
+            inbox.lock_timeout = self.lock_timeout;
+        }
+
+        observation.advance_removed_until();
         self.note_gaps(&observation);
         Ok(observation)
     }
@@ -86,7 +108,7 @@ impl Context {
 
     /// Remembers which inboxes refuse all duplicates now, and which could store a message twice. A
     /// later deduplication gap is dated from the last time that an inbox refused all.
-    pub(crate) fn note_gaps(&self, observation: &Observation) {
+    fn note_gaps(&self, observation: &Observation) {
         let mut memory = self.memory();
         for inbox in &observation.inboxes {
             if inbox.gap(observation.now).is_none() {

@@ -5,7 +5,7 @@ use std::{collections::HashMap, time::Duration};
 use chrono::{DateTime, Utc};
 use uuid::Uuid;
 
-use super::{Context, clock_check};
+use super::clock_check;
 use crate::service::{
     error::{Error, Result},
     inbox::{Advice, Inbox, Parent, Scope, Wraparound},
@@ -86,15 +86,13 @@ impl Metadata {
         })
     }
 
-    /// Finds the inboxes in the metadata. Read `server` before the metadata, so that the
-    /// observation is not dated later than its facts.
-    pub(crate) async fn observe(
+    /// Finds the inboxes in the metadata. The caller adds the settings of its process.
+    pub(super) async fn observe(
         self,
         session: &mut Session,
-        context: &Context,
+        scope: &Scope,
         server: ServerState,
     ) -> Result<Observation> {
-        let scope = &context.scope;
         let now = server.now;
         let Discovered {
             mut inboxes,
@@ -108,25 +106,19 @@ impl Metadata {
         );
         inboxes.retain(|inbox| scope.includes(inbox.name()));
         unusable_tables.retain(|table| scope.includes(&table.name));
-        for inbox in &mut inboxes {
-            inbox.lock_timeout = context.lock_timeout;
-        }
 
         let pause = Store::open(session).await?.pause().await?;
-        let mut observation = Observation {
+        Ok(Observation {
             now,
             server,
             wraparound: self.wraparound,
             postponements: self.postponements,
-            max_postponement: context.max_postponement,
             pause,
             resumed_at: self.resumed_at,
-            schedule_interval: context.schedule_interval,
             inboxes,
             unusable_tables,
-        };
-        observation.advance_removed_until();
-        Ok(observation)
+            ..Observation::default()
+        })
     }
 }
 

@@ -113,7 +113,7 @@ fn origin<'a>(modules: &'a BTreeMap<ItemPath, Vec<ItemPath>>, item: &'a [String]
 
 /// A file may import from the modules that contain it, because it is a part of them.
 #[test]
-fn no_files_of_the_library_import_each_other_in_a_circle() {
+fn no_files_import_each_other_in_a_circle() {
     let mut modules = BTreeMap::new();
     for file in files("src", "rs") {
         let path = file.strip_prefix(ROOT).unwrap().with_extension("");
@@ -141,7 +141,7 @@ fn no_files_of_the_library_import_each_other_in_a_circle() {
                 open.extend(&graph[next]);
             }
         }
-        if reached.contains(module) && module[0] == "consumer" {
+        if reached.contains(module) {
             in_circle.push(module.join("::"));
         }
     }

@@ -7,15 +7,12 @@ use tokio::{task::JoinSet, time::timeout};
 use tracing::Span;
 
 use super::{
-    ConnectionString, Heartbeat, Session, UrlSource,
+    ConnectionString, Heartbeat, Session, UrlSource, WaitLog,
     endpoint::Endpoint,
     slots::{ConnectionSlot, SlotLength, Slots},
     url::Host,
 };
-use crate::service::{
-    error::{Error, ErrorKind, Result},
-    postgres::waits::WaitLog,
-};
+use crate::service::error::{Error, ErrorKind, Result};
 
 /// If a host has not responded after this time, the next host is tried in parallel.
 const HEAD_START: Duration = Duration::from_secs(2);

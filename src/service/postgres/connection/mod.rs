@@ -1,5 +1,6 @@
 //! Turns a database URL into a session, which runs each statement with a set role and a timeout.
 
+mod citus;
 mod database;
 mod deadline;
 mod endpoint;
@@ -9,8 +10,9 @@ mod session;
 mod slots;
 mod url;
 mod url_source;
+mod wait_log;
 
 pub(crate) use self::{
     database::Database, deadline::Heartbeat, link::wait_for_connections_to_end, session::Session,
-    slots::SlotLength, url::ConnectionString, url_source::UrlSource,
+    slots::SlotLength, url::ConnectionString, url_source::UrlSource, wait_log::WaitLog,
 };

@@ -18,17 +18,17 @@ use sqlx::{
 };
 
 use super::{
-    Heartbeat, deadline::Deadline, endpoint::Endpoint, link::Link, pooler, slots::ConnectionSlot,
+    Heartbeat, WaitLog, citus, deadline::Deadline, endpoint::Endpoint, link::Link, pooler,
+    slots::ConnectionSlot,
 };
 use crate::service::{
     error::{Error, ErrorKind, Result, may_be_due_to_tls},
     inbox::{Identifier, Owner, Parent},
     postgres::{
-        Part, Role, Script, Sql, citus,
+        Part, Role, Script, Sql,
         role::{Login, Returns},
         script::{LOCK_TIMEOUT, STATEMENT_TIMEOUT, Scope},
         sql, sql_file,
-        waits::WaitLog,
     },
 };
 
@@ -94,7 +94,7 @@ impl Session {
         let backend = sql!(sql_file!("catalog/session"));
         session.backend = session.fetch_one(&Role::Login, backend).await?;
         if session.backend.has_citus {
-            citus::keep_schemas_local(&mut session).await?;
+            session.execute(&citus::keep_schemas_local()).await?;
         }
         Ok(session)
     }

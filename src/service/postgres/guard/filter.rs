@@ -91,7 +91,7 @@ fn filter_to_copy(guard: &Guard) -> Option<&Filter> {
     // Without its index, the copy would scan the whole table for each bucket.
     let is_damaged =
         table.index_count == 0 || table.marker().is_some_and(|marker| marker.is_damaged);
-    (!is_damaged && !current.is_restored(parent)).then_some(current)
+    (!is_damaged && !current.is_restored(&parent.table_version)).then_some(current)
 }
 
 /// Finds the partitions that exist now. `inbox` knows the detached ones, but it still lists those
