@@ -3,7 +3,10 @@
 use sqlx::AssertSqlSafe;
 
 use super::*;
-use crate::support::scenario::{Scenario, attempt, message_id};
+use crate::support::{
+    broker::{capture_log, logged},
+    scenario::{Scenario, attempt, message_id},
+};
 
 /// A shape of `tables.json`.
 #[derive(serde::Deserialize)]
@@ -212,6 +215,33 @@ async fn a_clash_on_any_other_kind_of_index_is_no_duplicate() {
             let error = claim(&inbox, &database, batch).await.expect_err(index);
             assert!(error.to_string().contains("another unique key"), "{error}");
         }
+    }
+}
+
+#[tokio::test]
+async fn a_role_that_cannot_tell_a_clash_from_a_duplicate_is_warned_once() {
+    let scenario = Scenario::empty().await;
+    let table = "drop table if exists inbox;
+        create table inbox (message_id text primary key, t text)";
+    let index = "create unique index on inbox (lower(t))";
+    let no_select = "revoke select on inbox from current_user";
+    let policy = "alter table inbox enable row level security, force row level security;
+        create policy all_rows on inbox using (true)";
+    for (index, restriction, warnings) in [
+        (index, no_select, 1),
+        (index, policy, 1),
+        (index, "", 0),
+        ("", no_select, 0),
+    ] {
+        let setup = format!("{table}; {index}; {restriction}");
+        scenario.app.execute(&setup).await;
+        let (log, _capture) = capture_log();
+        let inbox = Inbox::new("inbox").unwrap();
+        for expected in [true, false] {
+            let new = claim(&inbox, &scenario.app, &[message("a")]).await.unwrap();
+            assert_eq!(new, [expected], "{setup}");
+        }
+        assert_eq!(logged(&log, "would be skipped").len(), warnings, "{setup}");
     }
 }
 

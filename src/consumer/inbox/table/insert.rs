@@ -53,9 +53,7 @@ impl Insert<'_> {
             claims
         };
 
-        // Confirming reads the key, so a role without `select` has to trust the insert.
-        let can_confirm = self.key_columns().iter().all(|column| column.may_select);
-        if self.has_other_key && can_confirm {
+        if self.has_other_key && self.can_confirm() {
             for (message, claim) in messages.iter().zip(&claims) {
                 if *claim == Claim::Duplicate {
                     self.confirm_duplicate(connection, message).await?;
@@ -63,6 +61,11 @@ impl Insert<'_> {
             }
         }
         Ok(claims)
+    }
+
+    /// Confirming a duplicate reads the key, so a role without `select` has to trust the insert.
+    pub(super) fn can_confirm(&self) -> bool {
+        self.key_columns().iter().all(|column| column.may_select)
     }
 
     /// Inserts one message. A statement that inserts no row means a duplicate.

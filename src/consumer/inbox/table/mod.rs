@@ -7,7 +7,10 @@ mod column;
 mod insert;
 mod lookup;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Once,
+};
 
 use sqlx::{PgConnection, Row};
 
@@ -30,6 +33,7 @@ pub(super) struct Table {
     /// Whether a row can conflict on an index that cannot be the message key, such as a partial
     /// index, one on an expression, or an exclusion constraint.
     has_other_index: bool,
+    unconfirmed_warning: Once,
 }
 
 impl Table {
@@ -63,6 +67,7 @@ impl Table {
             columns,
             keys: keys.into_values().collect(),
             has_other_index,
+            unconfirmed_warning: Once::new(),
         })
     }
 
@@ -83,6 +88,10 @@ impl Table {
         // A statement has one list of columns, so only neighbours with the same columns share one.
         for group in messages.chunk_by(have_same_columns) {
             let insert = self.plan_for(target, &group[0])?;
+            if insert.has_other_key && !insert.can_confirm() {
+                self.unconfirmed_warning
+                    .call_once(|| warn_of_unconfirmed_duplicates(target));
+            }
             claims.extend(insert.execute(connection, group).await?);
         }
         Ok(claims)
@@ -192,6 +201,15 @@ impl Table {
         }
         Ok(column)
     }
+}
+
+fn warn_of_unconfirmed_duplicates(target: &Target) {
+    tracing::warn!(
+        inbox = %target.name,
+        "a new message that conflicts on another unique index of the inbox would be skipped as a \
+         duplicate, because the consumer cannot read the message key; to get an error instead, use \
+         a role that has SELECT on the key and is not subject to row-level security"
+    );
 }
 
 fn have_same_columns(a: &Message, b: &Message) -> bool {
