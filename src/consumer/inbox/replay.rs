@@ -128,14 +128,15 @@ impl Replay {
 
     /// Records a batch, in which only the insert has found `missed` of the duplicates.
     ///
-    /// 1. A batch is replayed if at least a quarter of it was already stored. Any other is live
-    ///    traffic, whose occasional duplicates must not keep the lookup on for ever.
+    /// 1. A batch is replayed if at least a quarter of it, and more than one message, was already
+    ///    stored. Any other is live traffic, whose occasional duplicates must not keep the lookup
+    ///    on for ever.
     /// 2. A replayed batch begins a replay if it has [`MIN_DUPLICATES`], and prolongs one whatever
     ///    its size.
     /// 3. The replay ends after [`MAX_LIVE_BATCHES`] of live traffic in a row.
     fn record(&mut self, found: &[Option<NaiveDate>], missed: usize) {
         let duplicates = found.iter().flatten().count() + missed;
-        let is_replayed = duplicates * 4 >= found.len();
+        let is_replayed = duplicates > 1 && duplicates * 4 >= found.len();
         if is_replayed && (self.batches_left > 0 || duplicates >= MIN_DUPLICATES) {
             self.batches_left = MAX_LIVE_BATCHES;
             self.has_missed = missed > 0;
@@ -158,9 +159,12 @@ impl Replay {
     }
 
     fn record_error(&mut self, kind: ErrorKind, now: Instant) {
-        self.end();
-        // Otherwise one malformed key a minute would keep the lookup off for a whole replay.
-        if kind != ErrorKind::Rejected {
+        if kind == ErrorKind::Rejected {
+            // One malformed key must not end the replay. The table is read again, in case the type
+            // of a column has changed.
+            self.lookup = None;
+        } else {
+            self.end();
             self.suspended_until = Some(now + SUSPENSION);
         }
     }
@@ -265,7 +269,7 @@ mod tests {
 
     #[test]
     fn only_a_long_run_of_live_traffic_ends_a_replay_even_if_it_has_a_few_duplicates() {
-        for live in ["nnnnnnnnnn", "nnnnnnnn1d", "nrrrrrrrrr"] {
+        for live in ["nnnnnnnnnn", "nnnnnnnn1d", "nrrrrrrrrr", "nn1"] {
             let state = ReplayLookup::default();
             for replayed in ["dddddddddd", "1111111111"] {
                 let days = days_after(&state, replayed);
@@ -279,19 +283,23 @@ mod tests {
     }
 
     #[test]
-    fn an_error_suspends_the_lookup_for_a_minute_unless_a_message_has_caused_it() {
-        for (kind, seconds, expected) in [
-            (ErrorKind::Locked, 59, None),
-            (ErrorKind::Locked, 60, Some(Days::All)),
-            (ErrorKind::Rejected, 0, Some(Days::All)),
-        ] {
+    fn an_error_suspends_the_lookup_for_a_minute() {
+        for (seconds, expected) in [(59, None), (60, Some(Days::All))] {
             let (mut replay, start) = (Replay::default(), Instant::now());
-            replay.record_error(kind, start);
+            replay.record_error(ErrorKind::Locked, start);
             for duplicates in [0, 10] {
                 replay.record(&[None; 10], duplicates);
             }
             let now = start + Duration::from_secs(seconds);
-            assert_eq!(replay.days_to_search(now), expected, "{kind:?}");
+            assert_eq!(replay.days_to_search(now), expected);
         }
+    }
+
+    #[test]
+    fn a_malformed_key_does_not_end_the_replay() {
+        let (mut replay, now) = (Replay::default(), Instant::now());
+        replay.record(&[None; 10], 10);
+        replay.record_error(ErrorKind::Rejected, now);
+        assert_eq!(replay.days_to_search(now), Some(Days::All));
     }
 }
