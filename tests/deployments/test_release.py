@@ -26,8 +26,8 @@ class Release(DeploymentTest):
         script = shutil.copy(DEPLOY / "prepare-release", self.path("deploy/prepare-release"))
         return run(script, *arguments)
 
-    def check_not_run(self, lines):
-        run(ROOT / "tests/check-not-run", "-", input=lines)
+    def check_not_run(self, lines, in_workflow="true"):
+        run("env", f"GITHUB_ACTIONS={in_workflow}", ROOT / "tests/check-not-run", "-", input=lines)
 
     def test_a_rehearsal_takes_the_version_from_the_manifest(self):
         self.assertEqual(self.prepare("version", ""), "1.2.3\n")
@@ -47,6 +47,10 @@ class Release(DeploymentTest):
                      "on PostgreSQL 18, neighbours::dumps::*: needs its client programs"]:
             with self.assertRaisesRegex(CommandFailed, re.escape(part)):
                 self.check_not_run(f"{ALLOWED}NOT RUN  {part}\n")
+
+    def test_only_a_workflow_may_leave_out_citus(self):
+        with self.assertRaisesRegex(CommandFailed, "tests on Citus"):
+            self.check_not_run(ALLOWED, in_workflow="")
 
     def test_each_place_that_assumes_an_unpublished_crate_is_listed(self):
         self.prepare("unpublished")

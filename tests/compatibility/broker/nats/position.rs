@@ -159,7 +159,7 @@ async fn an_id_survives_restarts_and_updates_and_a_recreated_stream_gets_new_ids
 }
 
 #[tokio::test]
-#[ignore = "it waits for many elections; run it when the position or the client changes"]
+#[ignore = "it waits for many elections"]
 async fn an_id_survives_a_change_of_leader() {
     assert_ids_belong_to_the_messages(start_cluster()).await;
 }
