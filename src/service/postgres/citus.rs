@@ -10,7 +10,7 @@
 //! 7. With a foreign key to a reference table, Citus must change the shards one after the other.
 //! 8. Citus cannot run a subquery without columns, so a query on an inbox says `select 1 from`.
 //!
-//! `connection/citus.rs` has the statements that each session adds for 2, 5 and 6.
+//! `connection/citus.rs` has the statements that each session adds for points 2, 5 and 6.
 
 use std::time::Duration;
 

@@ -86,7 +86,7 @@ impl Metadata {
         })
     }
 
-    /// Finds the inboxes in the metadata. The caller adds the settings of its process.
+    /// Finds the inboxes in the metadata. `Context::observe_with` completes the result.
     pub(super) async fn observe(
         self,
         session: &mut Session,
@@ -117,7 +117,8 @@ impl Metadata {
             resumed_at: self.resumed_at,
             inboxes,
             unusable_tables,
-            ..Observation::default()
+            schedule_interval: None,
+            max_postponement: Duration::ZERO,
         })
     }
 }
