@@ -18,17 +18,27 @@ with recursive typed as (
   from tables join pg_catalog.pg_inherits as i on i.inhparent = tables.oid
 ), indexes as (
   -- Each of these can make `on conflict do nothing` skip a row, even while it is invalid.
-  select array(
+  select i.indrelid,
+    array(
       select a.attname from pg_catalog.pg_attribute as a
       where a.attrelid = i.indrelid and a.attnum = any (i.indkey[0:i.indnkeyatts - 1])
       order by a.attname) as columns,
     i.indisunique and i.indexprs is null and i.indpred is null as is_plain,
+    -- Such an index treats different strings as equal, for example by ignoring their case.
+    i.indcollation::oid[] && array(
+      select oid from pg_catalog.pg_collation where not collisdeterministic) as is_nondeterministic,
     i.indisvalid and i.indrelid in (select oid from tables where depth <= 1) as may_be_key
   from pg_catalog.pg_index as i
   -- With a join instead of the array, many partitions would make the planner start the slow JIT.
   where i.indrelid = any (array(select oid from tables)) and (i.indisunique or i.indisexclusion)
 ), keys as (
-  select distinct columns from indexes where is_plain and may_be_key
+  select columns,
+    case when bool_or(indrelid = $1::text::regclass) then 0
+      else (select count(*) from tables where depth = 1) - count(distinct indrelid)
+    end as partitions_without
+  from indexes
+  where is_plain and may_be_key
+  group by columns
 )
 select c.attname::text as name,
   pg_catalog.format_type(c.type, -1) as type,
@@ -45,10 +55,17 @@ select c.attname::text as name,
     where p.partrelid = c.attrelid and p.partstrat = 'r' and p.partattrs[0] = c.attnum)
     as is_range_key,
   array(select keys.columns::text from keys where c.attname = any (keys.columns)) as keys,
-  -- This describes the table, so it is the same in every row.
+  -- These two describe the table, so they are the same in every row.
+  array(
+    -- An index that somebody has added to a few partitions must not replace the message key.
+    select keys.columns::text from keys
+    order by partitions_without, cardinality(keys.columns), keys.columns)
+    as ranked_keys,
   exists (
     select from indexes as i
     where not i.is_plain or not exists (select from keys where keys.columns = i.columns))
+    -- Indexes on the same columns can still disagree on what is equal.
+    or (select count(distinct is_nondeterministic) > 1 from indexes)
     as has_other_index,
   pg_catalog.has_column_privilege(c.attrelid, c.attname, 'insert') as may_insert,
   pg_catalog.has_column_privilege(c.attrelid, c.attname, 'select')

@@ -13,7 +13,7 @@ mod table;
 use std::{
     collections::HashMap,
     slice,
-    sync::{Arc, Mutex},
+    sync::{Arc, Mutex, Once},
     time::{Duration, Instant},
 };
 
@@ -102,6 +102,8 @@ pub struct Inbox {
     cached_table: Arc<Mutex<Option<Arc<Table>>>>,
     /// Warnings are limited for each kind of error, so that a frequent kind does not hide others.
     split_warnings: Arc<Mutex<HashMap<ErrorKind, SplitWarnings>>>,
+    /// The warning that the role cannot confirm a duplicate. It outlasts `cached_table`.
+    unconfirmed_warning: Arc<Once>,
     replay_lookup: Option<Arc<ReplayLookup>>,
 }
 
@@ -140,6 +142,7 @@ impl Inbox {
             retention: None,
             cached_table: Arc::default(),
             split_warnings: Arc::default(),
+            unconfirmed_warning: Arc::new(Once::new()),
             replay_lookup: None,
         })
     }
@@ -453,7 +456,13 @@ impl Inbox {
             None => self.read_table(transaction).await?,
         };
 
-        let error = match table.insert(&self.target, transaction, messages).await {
+        let insert = table.insert(
+            &self.target,
+            transaction,
+            messages,
+            &self.unconfirmed_warning,
+        );
+        let error = match insert.await {
             Ok(claims) => return Ok(claims),
             Err(error) => error.explain_missing_inbox(),
         };

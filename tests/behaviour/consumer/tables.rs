@@ -219,6 +219,35 @@ async fn a_clash_on_any_other_kind_of_index_is_no_duplicate() {
 }
 
 #[tokio::test]
+async fn a_clash_on_a_stricter_index_of_the_id_is_no_duplicate() {
+    let database = database().await;
+    let table = "drop table if exists inbox;
+        create table inbox (message_id text, t text, day int default 1) partition by list (day);
+        create table today partition of inbox (unique (message_id, t)) for values in (1);
+        create table tomorrow partition of inbox (unique (message_id, t)) for values in (2)";
+    let narrower = "create unique index on today (message_id)";
+    let ignores_case = "create collation any_case
+          (provider = icu, locale = 'und-u-ks-level2', deterministic = false);
+        create unique index on today (message_id, t collate any_case)";
+    let icu = "select exists (select from pg_collation where collprovider = 'i')";
+    let has_icu: bool = database.value(icu).await;
+    for index in [narrower, ignores_case] {
+        if index == ignores_case && !has_icu && database.lacks("ICU from conda-forge", 17).await {
+            continue;
+        }
+        database.execute(&format!("{table}; {index}")).await;
+        let inbox = Inbox::new("inbox").unwrap();
+        let batch = ["x", "X"].map(|text| message("a").with("t", text));
+        for expected in [true, false] {
+            let new = claim(&inbox, &database, &batch[..1]).await.unwrap();
+            assert_eq!(new, [expected], "{index}");
+        }
+        let error = claim(&inbox, &database, &batch).await.expect_err(index);
+        assert!(error.to_string().contains("another unique key"), "{error}");
+    }
+}
+
+#[tokio::test]
 async fn a_role_that_cannot_tell_a_clash_from_a_duplicate_is_warned_once() {
     let scenario = Scenario::empty().await;
     let table = "drop table if exists inbox;

@@ -28,12 +28,12 @@ const TOPIC: &str = "topic";
 #[derive(Debug)]
 pub(super) struct Table {
     columns: BTreeMap<String, Column>,
-    /// The column names of each unique key.
+    /// The column names of each unique key. Those that the most partitions have come first, and
+    /// among them the shortest.
     keys: Vec<Vec<String>>,
     /// Whether a row can conflict on an index that cannot be the message key, such as a partial
-    /// index, one on an expression, or an exclusion constraint.
+    /// index, one on an expression or with another collation, or an exclusion constraint.
     has_other_index: bool,
-    unconfirmed_warning: Once,
 }
 
 impl Table {
@@ -63,11 +63,17 @@ impl Table {
             .first()
             .map_or(Ok(false), |row| row.try_get("has_other_index"))
             .map_err(Error::from_own_statement)?;
+        let ranked_keys: Vec<String> = rows
+            .first()
+            .map_or(Ok(Vec::new()), |row| row.try_get("ranked_keys"))
+            .map_err(Error::from_own_statement)?;
         Ok(Self {
             columns,
-            keys: keys.into_values().collect(),
+            keys: ranked_keys
+                .iter()
+                .filter_map(|key| keys.remove(key))
+                .collect(),
             has_other_index,
-            unconfirmed_warning: Once::new(),
         })
     }
 
@@ -83,14 +89,14 @@ impl Table {
         target: &Target,
         connection: &mut PgConnection,
         messages: &[Message],
+        unconfirmed_warning: &Once,
     ) -> Result<Vec<Claim>, Error> {
         let mut claims = Vec::with_capacity(messages.len());
         // A statement has one list of columns, so only neighbours with the same columns share one.
         for group in messages.chunk_by(have_same_columns) {
             let insert = self.plan_for(target, &group[0])?;
             if insert.has_other_key && !insert.can_confirm() {
-                self.unconfirmed_warning
-                    .call_once(|| warn_of_unconfirmed_duplicates(target));
+                unconfirmed_warning.call_once(|| warn_of_unconfirmed_duplicates(target));
             }
             claims.extend(insert.execute(connection, group).await?);
         }
@@ -135,7 +141,7 @@ impl Table {
         })
     }
 
-    /// Returns the shortest unique key that has the id, and whose columns are all in `names`.
+    /// Returns the first unique key that has the id, and whose columns are all in `names`.
     fn choose_key(&self, target: &Target, names: &BTreeSet<&str>) -> Result<&[String], Error> {
         let table = &target.name;
         let id = &target.id_column;
@@ -147,11 +153,10 @@ impl Table {
             )));
         };
 
-        let shortest = keys_with_id
+        let usable = keys_with_id
             .iter()
-            .filter(|key| key.iter().all(|name| names.contains(name.as_str())))
-            .min_by_key(|key| key.len());
-        match shortest {
+            .find(|key| key.iter().all(|name| names.contains(name.as_str())));
+        match usable {
             Some(key) => Ok(key),
             None => Err(Error::misconfigured(format!(
                 "the message does not set every column of the unique key of {table}, which is \
