@@ -30,7 +30,9 @@ async fn table_with_a_message() -> Scenario {
 
 /// Leaves the table as an adoption does that is killed after it has added its column.
 async fn begin_adoption(scenario: &Scenario) {
-    let plan = scenario.ok(&["adopt", "--dry-run", "--json"]).await.json();
+    // A busy machine can exceed the default timeout, and psql does not retry as inboxd does.
+    let dry_run = ["adopt", "--dry-run", "--json", "--lock-timeout=10s"];
+    let plan = scenario.ok(&dry_run).await.json();
     for step in &plan["steps"].as_array().unwrap()[..2] {
         let statements: Vec<String> = serde_json::from_value(step["statements"].clone()).unwrap();
         scenario.app.psql(&statements.join(";\n")).await.unwrap();
