@@ -155,7 +155,7 @@ impl Consumer {
     }
 
     /// Sets the *prefetch*, the maximum number of messages that the consumer keeps in memory. The
-    /// default is 1,000 messages.
+    /// default is 1,000 messages. A message counts until its acknowledgement has ended.
     ///
     /// Messages that are waiting for a retry count towards the prefetch, and so do later messages
     /// with the same ordering key. If waiting messages fill the prefetch, the consumer receives no
@@ -173,7 +173,8 @@ impl Consumer {
     /// and the source has buffers. On Kafka, those take up to 32 MiB, plus librdkafka's
     /// `queued.max.messages.kbytes` (64 MiB) and `fetch.max.bytes` (50 MiB) for each broker. With
     /// records of 500 kB and a stalled handler, we measured 316 MB, or 149 MB with a limit of 4
-    /// MiB.
+    /// MiB. RabbitMQ's client can hold a whole prefetch of messages if their size rises suddenly.
+    /// Headers and keys do not count towards the limit.
     pub fn with_prefetch_bytes(mut self, bytes: usize) -> Self {
         self.settings.demand.prefetch_bytes = bytes.max(1);
         self

@@ -179,7 +179,8 @@ impl<E: Into<BoxError>> From<E> for SourceError {
 
 /// The handle that acknowledges or dead-letters one delivery at the broker.
 pub trait Receipt: Send + Sync {
-    /// Acknowledges the message.
+    /// Acknowledges the message. It counts towards the prefetch until this call ends, so the call
+    /// must not wait for further deliveries. The consumer cancels it after 10 seconds.
     ///
     /// # Errors
     /// The consumer only logs an error from this method. The broker then redelivers the message,

@@ -1,5 +1,6 @@
 //! The consumer for brokers, with a source in memory. `tests/compatibility` has the real brokers.
 
+mod acknowledgements;
 mod batches;
 mod health;
 mod names;

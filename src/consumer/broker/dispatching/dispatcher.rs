@@ -1,5 +1,6 @@
 //! The main loop for every broker: receive, queue, process, acknowledge. A message is acknowledged
-//! only after its transaction has committed or its dead letter is confirmed.
+//! only after its transaction has committed or its dead letter is confirmed, and it counts towards
+//! the prefetch until that acknowledgement has ended.
 
 use std::{pin::pin, time::Duration};
 
@@ -34,12 +35,21 @@ const LEASE_TIME: Duration = Duration::from_millis(100);
 /// How often the health is updated, and messages that the broker has taken back are dropped.
 const SWEEP_INTERVAL: Duration = Duration::from_millis(250);
 
+/// A number of messages, with the size of their payloads.
+#[derive(Clone, Copy, Default)]
+struct Load {
+    messages: usize,
+    bytes: usize,
+}
+
 /// Owns the messages that a run has received, and hands them to the worker in batches.
 pub(crate) struct Dispatcher<'a, R> {
     worker: &'a Worker<'a>,
     settings: &'a Settings,
     health: &'a Health,
     queue: Queue<R>,
+    /// The messages that have left the queue, and whose acknowledgement has not ended yet.
+    acknowledging: Load,
     /// The most messages to hold: the prefetch, or the broker's own limit if that is lower.
     window: usize,
     /// The number of attempts in progress.
@@ -59,6 +69,7 @@ impl<'a, R: Receipt> Dispatcher<'a, R> {
             settings,
             health: worker.health,
             queue: Queue::new(settings.batch_size),
+            acknowledging: Load::default(),
             window: settings.demand.prefetch,
             running: 0,
             spare_lease: None,
@@ -69,8 +80,9 @@ impl<'a, R: Receipt> Dispatcher<'a, R> {
 
     /// Processes the deliveries until they end, or until the consumer shuts down.
     ///
-    /// Each turn of the loop starts as many batches as it may, and then waits for one event.
-    /// Attempts and acks are futures of this task, so they advance only during that wait.
+    /// Each turn of the loop starts as many batches as it may, finishes the acks that are ready,
+    /// and then waits for one event. Attempts are futures of this task, so they advance only during
+    /// that wait.
     pub(crate) async fn run<F>(
         mut self,
         deliveries: impl Stream<Item = Result<Received<R>, Error>>,
@@ -97,6 +109,10 @@ impl<'a, R: Receipt> Dispatcher<'a, R> {
             }
             // Release an unused connection, so that it does not sit idle in transaction.
             self.spare_lease = None;
+            // If each turn finished only one ack, they would pile up and fill the prefetch.
+            while let Some(load) = acks.next().now_or_never().flatten() {
+                self.finish_ack(load);
+            }
             if self.is_done() && acks.is_empty() {
                 return Ok(());
             }
@@ -106,14 +122,15 @@ impl<'a, R: Receipt> Dispatcher<'a, R> {
             tokio::select! {
                 Some((batch, ending)) = attempts.next() => {
                     if let Some(settled) = self.finish_batch(batch, ending)? {
-                        acks.push(acknowledge(settled));
+                        let load = self.begin_ack(&settled);
+                        acks.push(acknowledge(settled).map(move |()| load));
                     }
                 }
                 next = deliveries.try_next(), if wants_delivery => {
                     self.enqueue(next?);
                     self.enqueue_available(&mut deliveries)?;
                 }
-                Some(()) = acks.next() => {}
+                Some(load) = acks.next() => self.finish_ack(load),
                 // The next turn starts the batch.
                 Some(()) = batch_is_due => {}
                 _ = sweep.tick() => self.sweep(),
@@ -184,6 +201,22 @@ impl<'a, R: Receipt> Dispatcher<'a, R> {
         }
     }
 
+    /// Keeps a settled batch's room in the prefetch, until [`Self::finish_ack`] gets the result.
+    fn begin_ack(&mut self, batch: &[Held<R>]) -> Load {
+        let load = Load {
+            messages: batch.len(),
+            bytes: batch.iter().map(|held| held.delivery.payload.len()).sum(),
+        };
+        self.acknowledging.messages += load.messages;
+        self.acknowledging.bytes += load.bytes;
+        load
+    }
+
+    fn finish_ack(&mut self, load: Load) {
+        self.acknowledging.messages -= load.messages;
+        self.acknowledging.bytes -= load.bytes;
+    }
+
     /// When the next batch is due. `None` if it must wait for a delivery or for a free slot.
     fn next_batch_at(&self) -> Option<Instant> {
         if !self.may_start_attempt() {
@@ -199,10 +232,10 @@ impl<'a, R: Receipt> Dispatcher<'a, R> {
 
     /// How long a batch may wait for more messages. It does not wait if none can arrive.
     fn batch_wait(&self) -> Duration {
-        if self.can_receive() {
-            self.settings.batch_wait
-        } else {
+        if self.has_source_ended || self.is_prefetch_full() {
             Duration::ZERO
+        } else {
+            self.settings.batch_wait
         }
     }
 
@@ -211,11 +244,19 @@ impl<'a, R: Receipt> Dispatcher<'a, R> {
     }
 
     fn can_receive(&self) -> bool {
-        !self.has_source_ended && !self.is_prefetch_full()
+        !self.has_source_ended && self.has_room_beside(self.acknowledging)
     }
 
+    /// Whether the queue alone fills the prefetch. Acks have a time limit, so the room that they
+    /// take always becomes free again.
     fn is_prefetch_full(&self) -> bool {
-        self.queue.len() >= self.window || self.queue.bytes() >= self.settings.demand.prefetch_bytes
+        !self.has_room_beside(Load::default())
+    }
+
+    /// Whether the prefetch has room for a message, beside the queue and `other`.
+    fn has_room_beside(&self, other: Load) -> bool {
+        self.queue.len() + other.messages < self.window
+            && self.queue.bytes() + other.bytes < self.settings.demand.prefetch_bytes
     }
 
     /// Whether no attempt is in progress, and no further one will begin.
@@ -276,6 +317,6 @@ async fn acknowledge<R: Receipt>(batch: Vec<Held<R>>) {
         results.into_iter().collect::<Result<(), _>>()
     };
     if let Err(error) = timeouts::await_broker(acks).await {
-        tracing::warn!(%error, "could not acknowledge a message, so the broker will redeliver it");
+        tracing::warn!(%error, "could not acknowledge a message, so the broker may redeliver it");
     }
 }
