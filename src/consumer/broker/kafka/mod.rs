@@ -131,6 +131,11 @@ impl KafkaSource {
         for topic in self.topics.iter().chain([&topic]) {
             topics::check_name(topic)?;
         }
+        if self.settings.has_unusable_client_id() {
+            let reason = "the Kafka setting client.id must not contain a backslash, a double quote \
+                or a control character, because librdkafka's statistics would be unreadable";
+            return Err(reason.into());
+        }
         match self.settings.missing() {
             Some(name) => Err(format!("the required Kafka setting {name} is missing").into()),
             None => Ok(()),

@@ -53,6 +53,13 @@ impl Settings {
             .find(is_missing)
     }
 
+    /// Whether `client.id` would make librdkafka's statistics invalid JSON, because they contain it
+    /// without escapes. The consumer's health depends on them.
+    pub(super) fn has_unusable_client_id(&self) -> bool {
+        let id = self.0.get("client.id").unwrap_or_default();
+        id.contains(['"', '\\']) || id.contains(char::is_control)
+    }
+
     /// Whether a partition without a committed position is read from its end.
     pub(super) fn starts_at_end(&self) -> bool {
         // librdkafka accepts three names for the end of a partition.

@@ -41,6 +41,21 @@ async fn a_pattern_of_topics_is_refused() {
     }
 }
 
+#[tokio::test]
+async fn a_client_id_that_would_break_the_statistics_is_refused() {
+    let database = prepared().await;
+    for id in [r"CORP\svc", r#""billing""#, "billing\n"] {
+        let settings = [
+            ("bootstrap.servers", "127.0.0.1:1"),
+            ("group.id", "billing"),
+            ("client.id", id),
+        ];
+        let source = KafkaSource::new(settings, [QUEUE], DEAD_LETTERS);
+        let error = refusal(consumer(&database.pool), source).await;
+        assert!(error.contains("client.id must not contain"), "{error}");
+    }
+}
+
 /// A source that connects to a port with TLS. `config_map` would hide the secrets in `settings`.
 #[cfg(feature = "kafka-tls")]
 fn secure_source(broker: &Kafka, port: u16, settings: &[(&str, &str)]) -> KafkaSource {
