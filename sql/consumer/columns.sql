@@ -55,7 +55,7 @@ select c.attname::text as name,
     where p.partrelid = c.attrelid and p.partstrat = 'r' and p.partattrs[0] = c.attnum)
     as is_range_key,
   array(select keys.columns::text from keys where c.attname = any (keys.columns)) as keys,
-  -- These two describe the table, so they are the same in every row.
+  -- These three describe the table, so they are the same in every row.
   array(
     -- An index that somebody has added to a few partitions must not replace the message key.
     select keys.columns::text from keys
@@ -67,6 +67,7 @@ select c.attname::text as name,
     -- Indexes on the same columns can still disagree on what is equal.
     or (select count(distinct is_nondeterministic) > 1 from indexes)
     as has_other_index,
+  exists (select from pg_catalog.pg_extension where extname = 'citus') as has_citus,
   pg_catalog.has_column_privilege(c.attrelid, c.attname, 'insert') as may_insert,
   pg_catalog.has_column_privilege(c.attrelid, c.attname, 'select')
     and not pg_catalog.row_security_active(c.attrelid) as may_select

@@ -1,6 +1,6 @@
 //! The life cycle of a distributed inbox, and the commands and the library on it.
 
-use inboxd::consumer::{Inbox, Message, MessageId, Outcome};
+use inboxd::consumer::{Claim, Inbox, Message, MessageId, Outcome};
 
 use crate::{
     cluster::{Cluster, FIRST_PARTITION, TENANTS, documented},
@@ -79,7 +79,7 @@ async fn the_commands_work_on_a_distributed_inbox() {
 
     // A second adoption finds rows, and partitions that it has not created.
     assert_eq!(cluster.deliver_to_all(cluster.new_id()).await, Ok(TENANTS));
-    cluster.ok(&["unmanage"]).await;
+    cluster.ok(&["unmanage", "--inbox=tenant_inbox"]).await;
     let adopt = ["adopt", "--yes", "--inbox=tenant_inbox"];
     let without_retention = cluster.inboxd(&adopt).without_test_defaults().run().await;
     assert!(format!("{without_retention:?}").contains("table has rows, and no retention"));
@@ -104,6 +104,25 @@ async fn the_library_processes_each_message_once_alone_and_in_batches() {
     let outcomes = inbox.process_batch(pool, &messages, async |_, _| anyhow::Ok(()));
     let new: Vec<bool> = outcomes.await.into_iter().map(is_new).collect();
     assert_eq!(new, [true, false, true, true]);
+}
+
+#[tokio::test]
+async fn the_library_confirms_a_batch_of_duplicates_in_a_distributed_table_with_a_second_key() {
+    let cluster = Cluster::empty().await;
+    let table = "create table events (tenant_id int, id serial, message_id text,
+          primary key (tenant_id, id), unique (tenant_id, message_id));
+        select create_distributed_table('events', 'tenant_id')";
+    cluster.app.execute(table).await;
+    let inbox = Inbox::new("events").unwrap();
+    let message = Message::new(MessageId::new("a").unwrap(), "orders");
+    let batch = [1, 2].map(|tenant| message.clone().with("tenant_id", tenant));
+
+    for expected in [Claim::New, Claim::Duplicate] {
+        let mut transaction = cluster.app.pool.begin().await.unwrap();
+        let claims = inbox.claim_batch(&mut transaction, &batch).await;
+        assert_eq!(claims.unwrap(), [expected; 2]);
+        transaction.commit().await.unwrap();
+    }
 }
 
 #[tokio::test]

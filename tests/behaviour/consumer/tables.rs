@@ -114,10 +114,11 @@ async fn ids_are_equal_if_their_column_finds_them_equal() {
         ("bytea", ["\\", "\\", "\\\\"]),
         ("mood", ["b", "b", "a"]),
     ] {
+        // The second key makes the library confirm each duplicate too.
         let table = format!(r#""{type_name} ids""#);
         database
             .execute(&format!(
-                "create table {table} (message_id {type_name} unique)"
+                "create table {table} (id serial primary key, message_id {type_name} unique)"
             ))
             .await;
         let (inbox, batch) = (Inbox::new(&table).unwrap(), ids.map(message));
@@ -183,6 +184,28 @@ async fn a_clash_with_another_unique_key_is_no_duplicate() {
 }
 
 #[tokio::test]
+async fn one_statement_confirms_the_duplicates_of_a_batch_by_their_whole_key() {
+    let scenario = Scenario::on(Server::start(&[("log_statement", "all")])).await;
+    let table = "create table inbox (
+        id serial primary key, tenant int, message_id text, unique (tenant, message_id))";
+    scenario.app.execute(table).await;
+    let inbox = Inbox::new("inbox").unwrap();
+    let row = |(tenant, id)| message(id).with("tenant", tenant);
+    for expected in [true, false] {
+        let batch = [(1, "a"), (2, "b"), (3, "c")].map(row);
+        let new = claim(&inbox, &scenario.app, &batch).await.unwrap();
+        assert_eq!(new, [expected; 3]);
+    }
+    assert_eq!(scenario.server.log().matches("select 1 from").count(), 1);
+
+    let clash = "alter table inbox alter id set default 1";
+    scenario.app.execute(clash).await;
+    let batch = [(1, "a"), (1, "a"), (2, "b"), (1, "b")].map(row);
+    let error = claim(&inbox, &scenario.app, &batch).await.unwrap_err();
+    assert!(error.to_string().contains("another unique key"), "{error}");
+}
+
+#[tokio::test]
 async fn a_clash_on_any_other_kind_of_index_is_no_duplicate() {
     let database = database().await;
     let nested = "drop table if exists inbox;
@@ -229,7 +252,8 @@ async fn a_clash_on_a_stricter_index_of_the_id_is_no_duplicate() {
     let ignores_case = "create collation any_case
           (provider = icu, locale = 'und-u-ks-level2', deterministic = false);
         create unique index on today (message_id, t collate any_case)";
-    let icu = "select exists (select from pg_collation where collprovider = 'i')";
+    // From PostgreSQL 16 on, the ICU collation `unicode` exists even in a build without ICU.
+    let icu = "select exists (select from pg_collation where collname = 'und-x-icu')";
     let has_icu: bool = database.value(icu).await;
     for index in [narrower, ignores_case] {
         if index == ignores_case && !has_icu && database.lacks("ICU from conda-forge", 17).await {

@@ -1,6 +1,9 @@
 //! The statements that insert messages into an inbox table, one at a time or as a batch.
 
-use std::collections::{HashMap, hash_map::Entry};
+use std::{
+    collections::{HashMap, hash_map::Entry},
+    iter::zip,
+};
 
 use sqlx::{AssertSqlSafe, PgConnection, Postgres, Row, postgres::PgArguments, query::Query};
 
@@ -29,6 +32,7 @@ pub(super) struct Insert<'a> {
     pub(super) key_length: usize,
     /// Whether the table has another unique key, which can refuse the row of a new message.
     pub(super) has_other_key: bool,
+    pub(super) has_citus: bool,
 }
 
 impl Insert<'_> {
@@ -54,10 +58,14 @@ impl Insert<'_> {
         };
 
         if self.has_other_key && self.can_confirm() {
-            for (message, claim) in messages.iter().zip(&claims) {
-                if *claim == Claim::Duplicate {
-                    self.confirm_duplicate(connection, message).await?;
-                }
+            let duplicates: Vec<Values> = zip(messages, &claims)
+                .filter(|(_, claim)| **claim == Claim::Duplicate)
+                .map(|(message, _)| self.encode_key(message))
+                .collect::<Result<_, _>>()?;
+            // Citus cannot run the query for several keys on a distributed table.
+            let keys_per_query = if self.has_citus { 1 } else { usize::MAX };
+            for keys in duplicates.chunks(keys_per_query) {
+                self.confirm_duplicates(connection, keys).await?;
             }
         }
         Ok(claims)
@@ -137,20 +145,23 @@ impl Insert<'_> {
         Ok(claims)
     }
 
-    /// Checks that a skipped message is really stored. `on conflict do nothing` also skips a new
-    /// message that violates another unique key, and that message would be lost.
-    async fn confirm_duplicate(
+    /// Checks with one query that the keys of skipped messages are really stored. `on conflict do
+    /// nothing` also skips a new message that violates another unique key, which would be lost.
+    async fn confirm_duplicates(
         &self,
         connection: &mut PgConnection,
-        message: &Message,
+        keys: &[Values],
     ) -> Result<(), Error> {
-        let mut query = self.build_query(self.find_key_sql());
-        for value in self.encode_key(message)? {
-            query = query.bind(value);
-        }
+        let query = if let [key] = keys {
+            let query = self.build_query(self.find_key_sql());
+            key.iter().fold(query, Query::bind)
+        } else {
+            let query = self.build_query(self.find_keys_sql());
+            self.key_arrays(keys).into_iter().fold(query, Query::bind)
+        };
 
-        let found = query.fetch_optional(connection).await;
-        if found.map_err(Error::from_own_statement)?.is_none() {
+        let found = query.fetch_all(connection).await;
+        if found.map_err(Error::from_own_statement)?.len() < keys.len() {
             let reason = "the message is not a duplicate, but its row could not be inserted \
                 because it violates another unique key or an exclusion constraint of the inbox";
             return Err(Error::new(ErrorKind::Database, reason));
@@ -164,6 +175,18 @@ impl Insert<'_> {
             self.target.name.quoted(),
             column_list_sql(self.key_columns()),
             parameter_list_sql(self.key_columns()),
+        )
+    }
+
+    /// Builds a query that returns a row for each key that is stored. Its subquery probes an index
+    /// for each key, whereas `exists` could become a join that reads the whole inbox.
+    fn find_keys_sql(&self) -> String {
+        let table = self.target.name.quoted();
+        let key = self.key_columns();
+        let (batch, columns, values) = (batch_sql(key), column_list_sql(key), cast_values_sql(key));
+        format!(
+            "select 1 from {batch} \
+             where (select true from {table} as stored where ({columns}) = ({values}) limit 1)"
         )
     }
 
@@ -205,6 +228,13 @@ impl Insert<'_> {
         self.key_columns()
             .iter()
             .map(|column| self.encode_value(column, message))
+            .collect()
+    }
+
+    /// Returns the parameters of [`batch_sql`] for these keys: an array for each column.
+    pub(super) fn key_arrays<'k>(&self, keys: &'k [Values]) -> Vec<Vec<&'k Option<String>>> {
+        (0..self.key_length)
+            .map(|position| keys.iter().map(|key| &key[position]).collect())
             .collect()
     }
 

@@ -178,8 +178,8 @@ impl Insert<'_> {
 
         // A plan that was saved while a partition was empty would keep scanning it sequentially.
         let mut query = sqlx::query_as(AssertSqlSafe(self.lookup_sql(days))).persistent(false);
-        for position in 0..self.key_length {
-            query = query.bind(Vec::from_iter(keys.iter().map(|key| &key[position])));
+        for array in self.key_arrays(&keys) {
+            query = query.bind(array);
         }
         let rows: Vec<(Values, NaiveDate)> = query
             .fetch_all(connection)

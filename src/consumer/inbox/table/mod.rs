@@ -34,6 +34,8 @@ pub(super) struct Table {
     /// Whether a row can conflict on an index that cannot be the message key, such as a partial
     /// index, one on an expression or with another collation, or an exclusion constraint.
     has_other_index: bool,
+    /// Whether the database has the extension Citus, so that the table may be distributed.
+    has_citus: bool,
 }
 
 impl Table {
@@ -59,10 +61,11 @@ impl Table {
             }
             columns.insert(column.name.clone(), column);
         }
-        let has_other_index = rows
-            .first()
-            .map_or(Ok(false), |row| row.try_get("has_other_index"))
-            .map_err(Error::from_own_statement)?;
+        let flag = |name: &str| {
+            rows.first()
+                .map_or(Ok(false), |row| row.try_get(name))
+                .map_err(Error::from_own_statement)
+        };
         let ranked_keys: Vec<String> = rows
             .first()
             .map_or(Ok(Vec::new()), |row| row.try_get("ranked_keys"))
@@ -73,7 +76,8 @@ impl Table {
                 .iter()
                 .filter_map(|key| keys.remove(key))
                 .collect(),
-            has_other_index,
+            has_other_index: flag("has_other_index")?,
+            has_citus: flag("has_citus")?,
         })
     }
 
@@ -138,6 +142,7 @@ impl Table {
             columns,
             key_length: key.len(),
             has_other_key: self.has_other_key(key),
+            has_citus: self.has_citus,
         })
     }
 
