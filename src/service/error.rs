@@ -55,6 +55,8 @@ pub(crate) enum ErrorKind {
     Unreachable,
     /// The file or the environment variable with the database's URL is missing or invalid.
     NoUrl,
+    /// The server answers, but TLS cannot be set up, for example because of its certificate.
+    TlsFailed,
     /// The server does not accept the role, its password or the address that it connects from.
     LoginRefused,
     /// The server has no database with the name in the URL.
@@ -110,6 +112,11 @@ impl Error {
 
     pub(crate) fn is_permission_denied(&self) -> bool {
         self.sqlstate.as_deref() == Some("42501")
+    }
+
+    /// Whether the login was refused for another reason than its password, as by pg_hba.conf.
+    pub(crate) fn is_unauthorized(&self) -> bool {
+        self.sqlstate.as_deref() == Some("28000")
     }
 
     pub(crate) fn is_unique_violation(&self) -> bool {
@@ -198,18 +205,6 @@ impl From<sqlx::Error> for Error {
             // The server has sent no error, so this counts as a failure of the connection.
             other => Self::new(ErrorKind::Unreachable, other.to_string()),
         }
-    }
-}
-
-/// Whether to retry without TLS: the handshake failed, or pg_hba.conf rejected the connection.
-pub(crate) fn may_be_due_to_tls(error: &sqlx::Error) -> bool {
-    match error {
-        // invalid_authorization_specification
-        sqlx::Error::Database(error) => error.code().as_deref() == Some("28000"),
-        sqlx::Error::Io(error) => error.kind() == std::io::ErrorKind::InvalidData,
-        sqlx::Error::Tls(_) => true,
-        // The other errors have nothing to do with encryption.
-        _ => false,
     }
 }
 

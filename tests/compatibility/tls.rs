@@ -1,36 +1,89 @@
 //! TLS, with certificates from OpenSSL.
 
-use crate::support::{Database, Server, inboxd};
+use crate::support::{Database, Server, inboxd, succeeded};
 
-/// Two authorities, `right` and `wrong`, and a certificate of the first for `localhost`.
-const CERTIFICATES: &str = "set -e; key='-newkey ec -pkeyopt ec_paramgen_curve:prime256v1 -nodes'
+/// Creates two authorities, `right` and `wrong`, and the flags for the server's certificate.
+const AUTHORITIES: &str = "set -e; key='-newkey ec -pkeyopt ec_paramgen_curve:prime256v1 -nodes'
     for name in right wrong; do
         openssl req -x509 $key -subj /CN=$name -keyout $name.key -out $name
     done
-    openssl req -x509 $key -subj /CN=localhost -CA right -CAkey right.key \
-        -addext subjectAltName=DNS:localhost -addext basicConstraints=CA:FALSE \
-        -keyout data/server.key -out data/server.crt
-    chown --reference=data data/server.key";
+    server='-subj /CN=localhost -keyout data/server.key'
+    signed='-CA right -CAkey right.key'
+    leaf='-addext basicConstraints=CA:FALSE'
+    host='-addext subjectAltName=DNS:localhost'";
 
-#[tokio::test]
-async fn each_tls_mode_accepts_and_refuses_what_psql_does() {
+/// Starts a server with the certificate that this command prints.
+fn server_with(certificate: &str) -> Server {
     let server = Server::start(&[]);
-    let mut openssl = std::process::Command::new("sh");
-    let output = openssl
-        .args(["-c", CERTIFICATES])
-        .current_dir(&server.folder)
-        .output()
-        .unwrap();
-    assert!(output.status.success(), "{output:?}");
+    let script = format!(
+        "{AUTHORITIES}; {certificate} >data/server.crt; chown --reference=data data/server.key"
+    );
+    let mut shell = std::process::Command::new("sh");
+    shell.args(["-c", &script]).current_dir(&server.folder);
+    succeeded(shell.output().unwrap());
     server.configure("ssl", "on");
     server.stop();
     server.resume();
-    let at = |host: &str, query: &str| {
-        Database::at(&format!(
-            "postgres://postgres@{host}:{}/postgres?{query}",
-            server.port
-        ))
-    };
+    server
+}
+
+fn database_at(server: &Server, host: &str, query: &str) -> Database {
+    let port = server.port;
+    Database::at(&format!(
+        "postgres://postgres@{host}:{port}/postgres?{query}"
+    ))
+}
+
+#[tokio::test]
+async fn the_error_for_a_certificate_that_only_psql_accepts_says_which_one_is_needed() {
+    for (flags, root, requirement) in [
+        ("$host", "data/server.crt", "CA:FALSE"),
+        ("$signed $leaf", "right", "subjectAltName"),
+        (
+            "$signed $leaf $host -pkeyopt ec_paramgen_curve:secp521r1",
+            "right",
+            "P-256",
+        ),
+    ] {
+        let server = server_with(&format!("openssl req -x509 $key $server {flags}"));
+        let root = server.folder.join(root);
+        let query = format!("sslmode=verify-full&sslrootcert={}", root.display());
+        let database = database_at(&server, "localhost", &query);
+        database.psql("").await.unwrap();
+
+        inboxd(&database, &["init"])
+            .run()
+            .await
+            .fails(1, requirement);
+        let status = inboxd(&database, &["status"]).run().await.stdout;
+        assert!(status.contains(requirement), "{status}");
+        assert!(!status.contains("is running"), "{status}");
+    }
+}
+
+#[tokio::test]
+async fn the_log_says_once_that_a_version_1_certificate_has_led_to_a_connection_without_tls() {
+    // OpenSSL needs a flag for this version from 3.2 on.
+    let server = server_with(
+        "openssl req -x509 $key $server -config /dev/null \
+           $(openssl req -help 2>&1 | grep -o -e -x509v1)",
+    );
+    let preferred = database_at(&server, "localhost", "");
+    let log = inboxd(&preferred, &["init"]).run().await.success().stderr;
+    assert_eq!(log.matches("without TLS").count(), 1, "{log}");
+    assert!(log.contains("version 3"), "{log}");
+
+    let required = database_at(&server, "localhost", "sslmode=require");
+    inboxd(&required, &["run"])
+        .run()
+        .await
+        .fails(1, "version 3");
+}
+
+#[tokio::test]
+async fn each_tls_mode_accepts_and_refuses_what_psql_does() {
+    let server = server_with("openssl req -x509 $key $server $signed $leaf $host");
+    let at = |host: &str, query: &str| database_at(&server, host, query);
     inboxd(&at("localhost", "sslmode=require"), &["init"])
         .run()
         .await

@@ -54,6 +54,7 @@ pub(super) fn unreadable_database_problem(error: &Error) -> Problem {
         ErrorKind::NewDatabase => return Problem::new_database(),
         ErrorKind::Unreachable => "The database cannot be reached",
         ErrorKind::NoUrl => "The URL of the database cannot be read",
+        ErrorKind::TlsFailed => "The TLS connection to the database fails",
         ErrorKind::LoginRefused => "The server refuses the login",
         ErrorKind::NoDatabase => "The database does not exist",
         ErrorKind::NoFreeConnection => "The server has no free connection",
@@ -102,6 +103,10 @@ fn remedy_for(error: &Error) -> &'static str {
             "Provide the database URL. If the URL comes from a file, no restart is needed, because \
              the file is read again for each connection. If it comes from an environment variable, \
              restart inboxd, because the variable is read only when inboxd starts."
+        }
+        ErrorKind::TlsFailed => {
+            "Correct the server's certificate or its TLS settings, or the parameters such as \
+             sslmode and sslrootcert in the database URL."
         }
         ErrorKind::LoginRefused => {
             "Check the user name and the password in the database URL, and the server's \

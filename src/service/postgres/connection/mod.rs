@@ -8,6 +8,7 @@ mod link;
 mod pooler;
 mod session;
 mod slots;
+mod tls;
 mod url;
 mod url_source;
 mod wait_log;

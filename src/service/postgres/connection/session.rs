@@ -12,17 +12,14 @@ use std::{
 
 use chrono::{DateTime, Utc};
 use serde::{Deserialize, de::DeserializeOwned};
-use sqlx::{
-    AssertSqlSafe, Row,
-    postgres::{PgConnectOptions, PgSslMode},
-};
+use sqlx::{AssertSqlSafe, Row};
 
 use super::{
     Heartbeat, WaitLog, citus, deadline::Deadline, endpoint::Endpoint, link::Link, pooler,
-    slots::ConnectionSlot,
+    slots::ConnectionSlot, tls,
 };
 use crate::service::{
-    error::{Error, ErrorKind, Result, may_be_due_to_tls},
+    error::{Error, ErrorKind, Result},
     inbox::{Identifier, Owner, Parent},
     postgres::{
         Part, Role, Script, Sql,
@@ -69,7 +66,7 @@ pub(crate) struct Backend {
 impl Session {
     /// Connects, refuses a pooler in transaction mode, and applies inboxd's session settings.
     pub(super) async fn open(mut endpoint: Endpoint, heartbeat: Heartbeat) -> Result<Self> {
-        let mut connection = connect(&mut endpoint.options).await?;
+        let mut connection = tls::connect(&mut endpoint.options).await?;
         require_supported(connection.major_version())?;
         pooler::require_own_backend(&mut connection, &endpoint.options).await?;
         let mut session = Self {
@@ -342,19 +339,6 @@ impl DerefMut for Yielding<'_> {
 impl Drop for Yielding<'_> {
     fn drop(&mut self) {
         self.0.yields_to_migrations = false;
-    }
-}
-
-/// Connects as libpq does. If TLS is only preferred and fails, it is turned off in `options`.
-async fn connect(options: &mut PgConnectOptions) -> sqlx::Result<Link> {
-    let prefers_tls = matches!(options.get_ssl_mode(), PgSslMode::Prefer);
-    match Link::open(options).await {
-        Err(error) if prefers_tls && may_be_due_to_tls(&error) => {
-            *options = options.clone().ssl_mode(PgSslMode::Disable);
-            // If this fails too, report the error of the first attempt.
-            Link::open(options).await.map_err(|_| error)
-        }
-        result => result,
     }
 }
 

@@ -83,6 +83,7 @@ impl From<Error> for ApiError {
             ErrorKind::InvalidData => Self::invalid(detail),
             ErrorKind::Unreachable
             | ErrorKind::NoUrl
+            | ErrorKind::TlsFailed
             | ErrorKind::LoginRefused
             | ErrorKind::NoDatabase
             | ErrorKind::NoFreeConnection
