@@ -75,3 +75,31 @@ async fn the_buttons_work_through_nginx_with_the_lines_of_the_guide() {
     let url = service.url.replace("127.0.0.1", "inboxd.test");
     run_browser("login.mjs", &[&url, read_token, ADMIN_TOKEN]).await;
 }
+
+#[tokio::test]
+async fn redirects_and_a_token_from_the_proxy_work_under_a_path() {
+    let scenario = Scenario::inbox().await;
+    let program = scenario.inboxd(&["serve"]).without_token();
+    let mut service = program
+        .env("INBOXD_ADMIN_TOKEN", "known-only-to-the-proxy")
+        .config("databases.a.variable = 'DATABASE_URL'")
+        .start();
+    let location = r#"location /inboxd/ {
+        proxy_pass http://127.0.0.1:8087/;
+        proxy_redirect / /inboxd/;
+        proxy_set_header Authorization "Bearer known-only-to-the-proxy";
+    }
+    location /plain/ { proxy_pass http://127.0.0.1:8087/; }"#;
+    service.wait_for_listener().await;
+    let _nginx = put_behind_nginx(&mut service, location);
+
+    let page = service.send("GET", "/plain/databases/a").await;
+    assert_eq!(page.url().path(), "/plain/databases/a/");
+
+    let started = service.send("POST", "/inboxd/databases/a/v1/runs").await;
+    let run = started.headers()["location"].to_str().unwrap();
+    let run = service
+        .send("GET", run.trim_start_matches(&service.url))
+        .await;
+    assert_eq!(run.status(), 200);
+}

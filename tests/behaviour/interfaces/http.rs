@@ -281,22 +281,21 @@ async fn a_request_that_a_shutdown_interrupts_gets_503() {
     let service = inboxd(&database, &["serve"])
         .env("DATABASE_URL", url)
         .start();
-    eventually("the service answers", async || {
-        service.request("GET", "/livez").send().await.ok()
-    })
-    .await;
+    service.wait_for_listener().await;
 
-    // One request waits for the scheduler, and one for the database. Each is sent right behind a
-    // probe, whose response shows that the service has received both.
+    // One request waits for the scheduler, and one for the database. The response `100 Continue`
+    // shows that the service has begun to work on each.
     let mut clients = Vec::new();
     for request in ["POST /v1/runs", "GET /v1/plan"] {
         let address = service.url.trim_start_matches("http://");
         let mut client = TcpStream::connect(address).await.unwrap();
-        let rest =
-            format!("HTTP/1.1\r\nhost: localhost\r\nauthorization: Bearer {ADMIN_TOKEN}\r\n\r\n");
-        let both = format!("GET /livez {rest}{request} {rest}");
-        client.write_all(both.as_bytes()).await.unwrap();
+        let head = format!(
+            "{request} HTTP/1.1\r\nhost: localhost\r\nauthorization: Bearer {ADMIN_TOKEN}\r\n\
+             expect: 100-continue\r\ntransfer-encoding: chunked\r\n\r\n"
+        );
+        client.write_all(head.as_bytes()).await.unwrap();
         client.read_u8().await.unwrap();
+        client.write_all(b"0\r\n\r\n").await.unwrap();
         clients.push(client);
     }
     service.signal("TERM");
@@ -308,5 +307,16 @@ async fn a_request_that_a_shutdown_interrupts_gets_503() {
         for expected in ["HTTP/1.1 503", "urn:inboxd:unavailable", "is shutting down"] {
             assert!(text.contains(expected), "{text}");
         }
+    }
+}
+
+/// A connection that stayed open could be closed just as the client sends its next request.
+#[tokio::test]
+async fn every_response_closes_its_connection_although_the_client_asks_to_keep_it() {
+    let (_database, service) = serve_new_inbox("").await;
+    for (method, path) in [("GET", "/healthz"), ("GET", "/"), ("POST", "/v1/unknown")] {
+        let request = service.request(method, path);
+        let response = request.header("connection", "keep-alive").send().await;
+        assert_eq!(response.unwrap().headers()["connection"], "close");
     }
 }

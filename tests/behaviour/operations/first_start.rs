@@ -4,7 +4,7 @@ use std::{fs::Permissions, os::unix::fs::PermissionsExt};
 
 use tokio::process::Command;
 
-use crate::support::{Database, eventually, inboxd, scenario::Scenario};
+use crate::support::{Database, database, eventually, inboxd, scenario::Scenario};
 
 #[tokio::test]
 async fn the_inbox_is_created_once_the_database_is_there() {
@@ -72,7 +72,7 @@ async fn a_restart_does_not_replace_a_dropped_inbox() {
 #[tokio::test]
 async fn a_restart_does_not_take_back_an_unmanaged_inbox() {
     let scenario = Scenario::inbox().await;
-    scenario.ok(&["unmanage"]).await;
+    scenario.ok(&["unmanage", "--inbox=inbox"]).await;
     let before = scenario.admin.schema(&[]).await;
     let service = scenario.inboxd(&["serve", "--init"]).start();
     eventually("the service answers", async || service.status().await).await;
@@ -107,17 +107,17 @@ async fn a_first_look_needs_no_database() {
             Some(service.log()).filter(|log| log.contains("http://"))
         })
         .await;
-        let line = |start| {
+        let line = |part| {
             log.lines()
                 .map(str::trim)
-                .find(|line| line.starts_with(start))
+                .find(|line| line.contains(part))
                 .unwrap()
         };
         let insert = first_insert.get_or_insert(line("insert into").to_owned());
         let without_clause = insert.replace(" on conflict do nothing", "");
         let psql = format!(
             "{0} -v VERBOSITY=sqlstate -c \"$0\"; {0} -v VERBOSITY=sqlstate -c \"$1\"",
-            line("psql")
+            line("psql -h")
         );
         let output = Command::new("sh")
             .args(["-c", &psql, insert, &without_clause])
@@ -134,6 +134,9 @@ async fn a_first_look_needs_no_database() {
             service.log()
         );
     }
+    let version = std::fs::read_to_string(folder.path().join("inboxd/data/PG_VERSION")).unwrap();
+    let tested = database().await.major_version().await;
+    assert_eq!(version.trim(), tested.to_string());
     let is_running = folder.path().join("inboxd/data/postmaster.pid").exists();
     assert!(!is_running, "PostgreSQL stops with the service");
 }

@@ -10,7 +10,7 @@ use serde_json::Value;
 use tempfile::TempDir;
 use tokio::process::{Child, Command};
 
-use super::{Clock, Database, PATIENCE, database, eventually, free_port};
+use super::{Clock, Database, PATIENCE, database, eventually, free_port, programs};
 
 /// Each service gets this token, and [`Service::request`] sends it, unless the test removes or
 /// replaces it.
@@ -55,6 +55,9 @@ pub(crate) fn inboxd(database: &Database, arguments: &[&str]) -> Program {
     if arguments.contains(&"serve") {
         command.env("INBOXD_ADMIN_TOKEN", ADMIN_TOKEN);
     }
+    if arguments.contains(&"--embedded") {
+        command.env("PG_BINDIR", programs());
+    }
     command.envs(database.clock.iter().flat_map(|clock| clock.environment()));
     let folder = tempfile::tempdir().unwrap();
     command.current_dir(&folder);
@@ -66,10 +69,7 @@ pub(crate) async fn serve_new_inbox(config: &str) -> (Database, Service) {
     let database = database().await;
     inboxd(&database, &["init"]).run().await.success();
     let service = inboxd(&database, &["serve"]).config(config).start();
-    eventually("the service answers", async || {
-        service.request("GET", "/livez").send().await.ok()
-    })
-    .await;
+    service.wait_for_listener().await;
     (database, service)
 }
 
@@ -264,6 +264,11 @@ impl Service {
     /// Sends a request without a body. The service must answer.
     pub(crate) async fn send(&self, method: &str, path: &str) -> reqwest::Response {
         self.request(method, path).send().await.unwrap()
+    }
+
+    pub(crate) async fn wait_for_listener(&self) {
+        let answers = async || self.request("GET", "/livez").send().await.ok();
+        eventually("the service answers", answers).await;
     }
 
     /// The answer to `GET /v1/status`. `None` while the service does not listen.

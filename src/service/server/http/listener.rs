@@ -29,7 +29,7 @@ use super::shutdown;
 const MAX_CONNECTIONS: usize = 512;
 const MAX_HEADER_BYTES: usize = 32 * 1024;
 
-/// A connection is closed if it is idle this long, or takes this long to send request headers.
+/// A connection is closed if it takes this long to send its request headers.
 const HEADER_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// At the connection limit, the oldest connection is closed only once it is at least this old.
@@ -102,7 +102,7 @@ fn connection_limit() -> usize {
     half.min(MAX_CONNECTIONS)
 }
 
-/// Serves one connection until it ends. At shutdown, a request in progress gets
+/// Serves the one request of a connection. At shutdown, a request in progress gets
 /// [`SHUTDOWN_TIMEOUT`] to finish.
 async fn serve_connection(
     stream: TcpStream,
@@ -118,6 +118,8 @@ async fn serve_connection(
     });
     let mut connection = pin!(
         http1::Builder::new()
+            // Closing an idle connection would race with the client's next request, and lose it.
+            .keep_alive(false)
             .timer(TokioTimer::new())
             .header_read_timeout(HEADER_TIMEOUT)
             .max_buf_size(MAX_HEADER_BYTES)

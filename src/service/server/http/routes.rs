@@ -157,9 +157,11 @@ fn nest_databases(mut root: Router, databases: &Databases, database_routes: Rout
         let only_this = Databases::from([database.clone()]);
         let service = AddExtension::new(database_routes.clone(), only_this);
         let page = format!("{}/", database.path_prefix());
+        // A relative address also works behind a proxy that serves inboxd under a path.
+        let redirect = Redirect::to(&format!("{}/", database.name().unwrap_or_default()));
         root = root
             .nest_service(&page, service)
-            .route(&database.path_prefix(), get(Redirect::to(&page)));
+            .route(&database.path_prefix(), get(redirect));
     }
     root
 }
