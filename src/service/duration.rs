@@ -95,14 +95,20 @@ mod tests {
             ("0s", "0s", "0 seconds"),
             ("60s", "1m", "1 minute"),
             ("24h", "1day", "1 day"),
-            ("36h", "1day 12h", "36 hours"),
+            ("36h", "1day 12h", "1 day 12 hours"),
             ("90d", "90days", "90 days"),
-            ("1y", "365days 6h", "8766 hours"),
+            ("1y", "365days 6h", "365 days 6 hours"),
+            (
+                "1M",
+                "30days 10h 33m 36s",
+                "30 days 10 hours 33 minutes 36 seconds",
+            ),
         ] {
             let duration = parse(input).unwrap();
             assert_eq!(to_text(duration), in_json);
             assert_eq!(format::duration(duration), in_words);
-            assert_eq!([in_json, in_words].map(parse), [Ok(duration); 2]);
+            let in_flag = format::duration_argument(duration);
+            assert_eq!([in_json, in_words, &in_flag].map(parse), [Ok(duration); 3]);
         }
     }
 }

@@ -89,32 +89,34 @@ pub(crate) fn bytes(bytes: i64) -> String {
     ByteSize(bytes.unsigned_abs()).display().si().to_string()
 }
 
-/// Formats a setting such as the retention, in the largest unit that divides it: `60 days`,
-/// `36 hours` or `0 seconds`.
+/// Formats a setting such as the retention in days and smaller units: `60 days`, `1 day 12 hours`
+/// or `0 seconds`.
 pub(crate) fn duration(duration: Duration) -> String {
-    let (number, unit) = in_largest_unit(duration);
-    count(number, unit)
+    let parts = in_units(duration).map(|(number, unit)| count(number, unit));
+    Vec::from_iter(parts).join(" ")
 }
 
-/// Like [`duration`], but as the value of a flag: `7d` or `36h`.
+/// Like [`duration`], but as the value of a flag: `7d` or `1d12h`.
 pub(crate) fn duration_argument(duration: Duration) -> String {
-    let (number, unit) = in_largest_unit(duration);
-    format!("{number}{}", &unit[..1])
+    in_units(duration)
+        .map(|(number, unit)| format!("{number}{}", &unit[..1]))
+        .collect()
 }
 
-fn in_largest_unit(duration: Duration) -> (u64, &'static str) {
+/// Splits a duration into the units that it needs, the largest first.
+fn in_units(duration: Duration) -> impl Iterator<Item = (u64, &'static str)> {
     let seconds = duration.as_secs();
-    let units = [
-        ("day", SECONDS_PER_DAY),
-        ("hour", SECONDS_PER_HOUR),
-        ("minute", SECONDS_PER_MINUTE),
+    let parts = [
+        (seconds / SECONDS_PER_DAY, "day"),
+        (seconds % SECONDS_PER_DAY / SECONDS_PER_HOUR, "hour"),
+        (seconds % SECONDS_PER_HOUR / SECONDS_PER_MINUTE, "minute"),
+        (seconds % SECONDS_PER_MINUTE, "second"),
     ];
-    for (unit, length) in units {
-        if seconds >= length && seconds.is_multiple_of(length) {
-            return (seconds / length, unit);
-        }
-    }
-    (seconds, "second")
+    let zero = (seconds == 0).then_some((0, "second"));
+    parts
+        .into_iter()
+        .filter(|(number, _)| *number > 0)
+        .chain(zero)
 }
 
 /// Lists the first three items and counts the rest: `a, b, c and 2 more`.
