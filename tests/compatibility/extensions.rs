@@ -61,7 +61,9 @@ async fn of_a_key_that_a_partitioned_table_has_twice_only_one_row_moves() {
         .execute(&format!("{partman}; {0}; {0}", insert(1)))
         .await;
     let command = async |arguments: &[&str]| scenario.inboxd_as("postgres", arguments).run().await;
-    command(&["adopt", "--yes"]).await.success();
+    command(&["adopt", "--inbox=inbox", "--yes"])
+        .await
+        .success();
     for _ in 0..2 {
         assert_eq!(
             attempt(&scenario.admin, &format!("{0}; {0}", insert(1))).await,
@@ -77,10 +79,12 @@ async fn of_a_key_that_a_partitioned_table_has_twice_only_one_row_moves() {
             .await,
         1
     );
-    command(&["adopt", "--undo"])
+    command(&["adopt", "--inbox=inbox", "--undo"])
         .await
         .fails(1, "(message_id) must be unique");
     scenario.admin.execute("delete from inbox_adopted").await;
-    command(&["adopt", "--undo"]).await.success();
+    command(&["adopt", "--inbox=inbox", "--undo"])
+        .await
+        .success();
     assert_eq!(attempt(&scenario.admin, &insert(1)).await, Ok(0));
 }

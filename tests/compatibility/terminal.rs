@@ -22,16 +22,19 @@ async fn text_is_wrapped_on_a_terminal_but_json_and_sql_are_not() {
 
     let table = "create table inbox (id uuid primary key)";
     scenario.app.execute(table).await;
-    let redirected = scenario.ok(&["adopt", "--dry-run"]).await.stdout;
+    let redirected = scenario
+        .ok(&["adopt", "--inbox=inbox", "--dry-run"])
+        .await
+        .stdout;
     assert!(redirected.lines().any(|line| line.len() > WIDTH));
 
-    let text = on_terminal(&scenario, "inboxd adopt --dry-run").await;
+    let text = on_terminal(&scenario, "inboxd adopt --inbox inbox --dry-run").await;
     assert!(text.starts_with(&redirected[..20]), "{text}");
     for line in text.lines().filter(|line| !line.contains('`')) {
         assert!(line.chars().count() <= WIDTH, "{line}");
     }
 
-    let json = on_terminal(&scenario, "inboxd adopt --dry-run --json").await;
+    let json = on_terminal(&scenario, "inboxd adopt --inbox inbox --dry-run --json").await;
     serde_json::from_str::<serde_json::Value>(&json).unwrap();
 }
 

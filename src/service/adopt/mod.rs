@@ -5,6 +5,7 @@
 //! can also stay as it is: the table works as before until the last step.
 
 mod adoption;
+mod again;
 mod breaking_statements;
 mod choose_key;
 mod facts;
@@ -30,6 +31,7 @@ mod worth;
 
 pub(crate) use self::{
     adoption::Adoption,
+    again::adopt_again,
     plan::AdoptionPlan,
     refusals::WAY_BACK,
     report::{Readiness, Report},

@@ -74,8 +74,8 @@ fn check_own_partitions(inbox: &Inbox, source: &Source) -> Vec<Finding> {
         } else {
             "Stop the job or extension that creates and drops the table's partitions"
         };
-        let cause = "the table is already partitioned, and `inboxd adopt --undo` will not restore \
-                     its current partitions";
+        let cause = "the table is already partitioned, and an undo will not restore its current \
+                     partitions";
         found.push(Finding::warning(cause, remedy));
     }
 

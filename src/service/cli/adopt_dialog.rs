@@ -8,7 +8,7 @@ use tokio::io::{AsyncBufReadExt, BufReader};
 
 use super::{
     arguments::Adopt,
-    exit_code,
+    exit_code, log,
     print::{Output, print_note},
     texts,
 };
@@ -18,8 +18,8 @@ use crate::service::{
     },
     format,
     health::Snapshot,
-    inbox::{Parent, PartitionBy, QualifiedName},
-    postgres::{Database, catalog},
+    inbox::{PartitionBy, QualifiedName},
+    postgres::Database,
     run::{Context, command::Command, control_schema},
 };
 
@@ -30,7 +30,7 @@ const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
 pub(super) async fn dry_run(context: &Context, options: &Adopt) -> Result<Output> {
     let mut session = context.database.connect().await?;
     let (mut output, is_ready) = if options.undo {
-        let undo = prepare_undo(context, options).await?;
+        let undo = prepare_undo(context, options);
         let mut report = undo.assess(&mut session).await?;
         let text = match undo.explain_ordinary_table(&mut session).await? {
             Some(note) if report.is_ready() => {
@@ -41,8 +41,9 @@ pub(super) async fn dry_run(context: &Context, options: &Adopt) -> Result<Output
         };
         (Output::new(&report, text)?, report.is_ready())
     } else {
-        let adoption = prepare_adoption(context, options).await?;
+        let adoption = prepare_adoption(context, options);
         let plan = adoption.assess(&mut session).await?;
+        log::warn_about_overridden_flags(&context.scope, &options.table.inbox);
         let text = explain_adoption(&adoption, &plan, options);
         (Output::new(&plan, text)?, plan.report.is_ready())
     };
@@ -62,7 +63,7 @@ pub(super) async fn ask_and_adopt(
     context: &Context,
     options: &Adopt,
 ) -> Result<(Adoption, AdoptionPlan)> {
-    let mut adoption = prepare_adoption(context, options).await?;
+    let mut adoption = prepare_adoption(context, options);
     let plan = plan_adoption(&adoption).await?;
     let answer = readiness_text(&adoption, &plan) + "\n" + &plan.report.findings_text();
     if !plan.report.is_ready() {
@@ -82,7 +83,8 @@ pub(super) async fn ask_and_adopt(
         bail!("{}", answer.trim_end());
     }
 
-    if options.yes || plan.is_done() {
+    let is_confirmed = options.yes || plan.is_done();
+    if is_confirmed {
         // Without a watch, nothing else warns of a conflict target.
         let warning = if plan.is_watched {
             String::new()
@@ -92,7 +94,10 @@ pub(super) async fn ask_and_adopt(
         print_note(warning + &answer);
     } else {
         print_note(consumer_change_text(&plan) + &summarize(&adoption, &plan));
-        let name = &adoption.request.name;
+    }
+    let name = &adoption.request.name;
+    log::warn_about_overridden_flags(&context.scope, name);
+    if !is_confirmed {
         confirm(format!("For more details, use --dry-run. Adopt {name}?")).await?;
     }
 
@@ -135,7 +140,7 @@ pub(super) fn next_steps(adoption: &Adoption, snapshot: &Snapshot) -> String {
 
 /// Undoes the adoption. It asks for confirmation only on a terminal, so scripts need no `--yes`.
 pub(super) async fn undo(context: &Context, options: &Adopt) -> Result<Output> {
-    let undo = prepare_undo(context, options).await?;
+    let undo = prepare_undo(context, options);
     let name = &undo.name;
     control_schema::restore(&mut context.database.connect().await?, &context.stop).await?;
 
@@ -159,54 +164,15 @@ pub(super) async fn undo(context: &Context, options: &Adopt) -> Result<Output> {
     Output::new(&json, explain_undone(name, &undone))
 }
 
-/// Cancels an unfinished undo. Returns the context for the run that must follow, which opens today
-/// again.
-pub(super) async fn cancel_undo(context: &Context, options: &Adopt) -> Result<Context> {
-    let undo = prepare_undo(context, options).await?;
+/// Cancels an unfinished undo. A run must follow, which opens today again.
+pub(super) async fn cancel_undo(context: &Context, options: &Adopt) -> Result<()> {
+    let undo = prepare_undo(context, options);
     let mut session = context.database.connect().await?;
-    undo.cancel(&mut session).await?;
-    Ok(undo.context)
+    Ok(undo.cancel(&mut session).await?)
 }
 
-/// The one table that the settings name, or else `public.inbox`. If that does not exist, an undo
-/// takes the only inbox of the database.
-async fn choose_table(context: &Context, options: &Adopt) -> Result<QualifiedName> {
-    match context.scope.named_tables().as_slice() {
-        [] => {}
-        [name] => return Ok(name.clone()),
-        _ => bail!("the settings name several tables: choose one with --inbox"),
-    }
-
-    // `public.inbox` comes first even if it is an ordinary table. Otherwise the repetition of its
-    // undo would convert another inbox.
-    let name = QualifiedName::default_inbox();
-    let mut session = context.database.connect().await?;
-    if catalog::find_table(&mut session, &name).await?.is_some() {
-        return Ok(name);
-    }
-
-    let mut inboxes = Vec::new();
-    if options.undo {
-        let tables = catalog::tables(&mut session, &[]).await?.tables;
-        inboxes.extend(
-            tables
-                .into_iter()
-                .filter(Parent::is_managed)
-                .map(|table| table.name),
-        );
-    }
-    match inboxes.as_slice() {
-        [] => bail!("there is no table {name}: specify your table with --inbox"),
-        [only] => Ok(only.clone()),
-        several => bail!(
-            "the database has several inboxes ({}): choose one with --inbox",
-            format::list(several)
-        ),
-    }
-}
-
-async fn prepare_adoption(context: &Context, options: &Adopt) -> Result<Adoption> {
-    let name = choose_table(context, options).await?;
+fn prepare_adoption(context: &Context, options: &Adopt) -> Adoption {
+    let name = options.table.inbox.clone();
     let request = AdoptionRequest {
         invocation: invocation(),
         settings: context.scope.settings_for(&name),
@@ -219,10 +185,10 @@ async fn prepare_adoption(context: &Context, options: &Adopt) -> Result<Adoption
         watch: options.watch,
         context: context.clone(),
     };
-    Ok(Adoption {
+    Adoption {
         request,
         began_at: None,
-    })
+    }
 }
 
 /// The command line of this process.
@@ -234,15 +200,14 @@ fn invocation() -> Command {
     command
 }
 
-async fn prepare_undo(context: &Context, options: &Adopt) -> Result<Undo> {
-    let name = choose_table(context, options).await?;
-    Ok(Undo {
-        context: context.clone().limited_to(Some(name.clone())),
-        name,
+fn prepare_undo(context: &Context, options: &Adopt) -> Undo {
+    Undo {
+        context: context.clone(),
+        name: options.table.inbox.clone(),
         lock_timeout: options.lock_timeout,
         accepts_moves: options.accept_moves,
         accepts_differences: options.accept_differences,
-    })
+    }
 }
 
 /// Says whether the table is ready and what is still unchecked, and lists the findings and the
@@ -370,7 +335,7 @@ fn explain_undone(name: &QualifiedName, undone: &Undone) -> String {
         text += &format!("\n  - {difference}");
     }
     if let Some(command) = &undone.adopt_again {
-        text += &format!("\nTo adopt the table again with the same policy, run `{command}`.");
+        text += &texts::adopt_again(command);
     }
     text
 }

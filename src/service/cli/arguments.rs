@@ -258,7 +258,9 @@ pub(super) enum Command {
     /// Duplicates are still detected, but no more partitions are created or removed. Once the
     /// existing partitions are used up, the last partition receives all new rows. An inbox that is
     /// partitioned by UUIDv7 ids rejects inserts instead.
-    Unmanage(Choice),
+    ///
+    /// The policy is deleted. The output and the history have the command that restores it.
+    Unmanage(RequiredTable),
     /// Print the completion script for a shell.
     #[command(after_help = "Example:
   source <(inboxd completions bash)")]
@@ -277,6 +279,9 @@ pub(super) enum Command {
 
 #[derive(Args)]
 pub(super) struct Adopt {
+    #[command(flatten)]
+    pub(super) table: RequiredTable,
+
     /// The columns that identify a message, separated by commas.
     ///
     /// This option is required if the table has several unique keys. You can omit it if one of
@@ -348,9 +353,6 @@ pub(super) struct Adopt {
     pub(super) lock_timeout: Duration,
 
     #[command(flatten)]
-    table: Table,
-
-    #[command(flatten)]
     settings: Settings,
 }
 
@@ -391,9 +393,18 @@ pub(super) struct Policy {
 #[derive(Args)]
 pub(super) struct Table {
     /// The inbox table. If you omit this option, flags and environment variables such as
-    /// INBOXD_RETENTION apply to all inboxes.
+    /// INBOXD_RETENTION apply to all inboxes. If INBOXD_TABLE is set, those variables apply only to
+    /// the table that it names.
     #[arg(long, env = "INBOXD_TABLE", value_name = "TABLE")]
     inbox: Option<QualifiedName>,
+}
+
+/// `--inbox` of the commands that change what a table is.
+#[derive(Args)]
+pub(super) struct RequiredTable {
+    /// The table. Neither INBOXD_TABLE nor the configuration file can replace this option.
+    #[arg(long, value_name = "TABLE")]
+    pub(super) inbox: QualifiedName,
 }
 
 #[derive(Args)]
@@ -458,12 +469,13 @@ impl Command {
             }
             | Self::Plan {
                 table, settings, ..
-            }
-            | Self::Adopt(Adopt {
-                table, settings, ..
-            }) => Settings {
+            } => Settings {
                 table: table.inbox.clone(),
                 ..settings.clone()
+            },
+            Self::Adopt(options) => Settings {
+                table: Some(options.table.inbox.clone()),
+                ..options.settings.clone()
             },
             Self::Run(table) | Self::Serve(Serve { table, .. }) => Settings {
                 table: table.inbox.clone(),
@@ -516,8 +528,8 @@ impl Command {
             | Self::Acknowledge(Acknowledge { choice, .. })
             | Self::Policy(Policy { choice, .. })
             | Self::Message { choice, .. }
-            | Self::Repair(choice)
-            | Self::Unmanage(choice) => choice.inbox.clone(),
+            | Self::Repair(choice) => choice.inbox.clone(),
+            Self::Unmanage(table) => Some(table.inbox.clone()),
             // For the other commands, `--inbox` is one of the settings, if they have that flag.
             _ => self.settings().table,
         }

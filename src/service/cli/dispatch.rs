@@ -151,6 +151,9 @@ fn load_config_and_start_log(arguments: &Arguments) -> Result<Config> {
     )?;
     log::start(arguments, &config)?;
     log::warn_about_unknown_variables(&config);
+    if let Some(warning) = &config.left_out_warning {
+        tracing::warn!("{warning}");
+    }
     Ok(config)
 }
 

@@ -9,7 +9,7 @@ use serde_json::json;
 use super::{
     adopt_dialog,
     arguments::{Acknowledge, Adopt, Arguments, Command, Policy},
-    exit_code,
+    exit_code, log,
     print::{Output, terminal_width},
     texts,
 };
@@ -63,6 +63,9 @@ pub(super) async fn execute(arguments: &Arguments, context: &Context) -> Result<
 async fn show_setup(context: &Context) -> Result<Output> {
     let mut session = context.database.connect().await?;
     let setups = init::plan(&mut session, context).await?;
+    for setup in &setups {
+        log::warn_about_overridden_flags(&context.scope, setup.inbox.name());
+    }
     Output::new(&setups, texts::setups_sql(&setups))
 }
 
@@ -70,6 +73,9 @@ async fn init_and_run(context: &Context) -> Result<Output> {
     let created = init::init(context).await?;
     let FinishedRun { record, session } = run::run(context).await?;
     let snapshot = check_and_record(context, session).await;
+    for inbox in &snapshot.inboxes {
+        log::warn_about_overridden_flags(&context.scope, &inbox.name);
+    }
 
     let mut text = texts::run(&record, &snapshot);
     if let Some(inbox) = created.first() {
@@ -270,7 +276,10 @@ async fn pause(context: &Context, length: Duration, arguments: &Arguments) -> Re
     // If the sum overflows, the end is `now`, which is refused because it is not in the future.
     let end_from_now = |now: DateTime<Utc>| now.checked_add_signed(length).unwrap_or(now);
     let pause::Paused {
-        until, run_active, ..
+        until,
+        shortened_from,
+        run_active,
+        ..
     } = pause::pause(context, end_from_now).await?;
     if run_active {
         progress_printer(arguments)(
@@ -280,11 +289,18 @@ async fn pause(context: &Context, length: Duration, arguments: &Arguments) -> Re
         pause::wait_for_run(context).await?;
     }
 
-    let text = format!(
+    let mut text = format!(
         "Maintenance is paused until {}. Inserts are not affected.",
         format::time(until, clock::now())
     );
-    Output::new(&json!({ "until": until }), text)
+    if let Some(end) = shortened_from {
+        text += &format!(
+            " This shortens an earlier pause, which would have lasted until {}.",
+            format::time(end, clock::now())
+        );
+    }
+    let json = json!({ "until": until, "shortened_from": shortened_from });
+    Output::new(&json, text)
 }
 
 async fn resume(context: &Context) -> Result<Output> {
@@ -325,9 +341,9 @@ async fn adopt(context: &Context, options: &Adopt, arguments: &Arguments) -> Res
     context.database.wait_log = Some(WaitLog::new(adopt_dialog::print_progress));
     let context = &context;
     if options.cancel {
-        let context = adopt_dialog::cancel_undo(context, options).await?;
-        let run = run::run_after_repair(&context, run::log_progress).await?;
-        return check_after_run(&context, run, exit_code::of_init).await;
+        adopt_dialog::cancel_undo(context, options).await?;
+        let run = run::run_after_repair(context, run::log_progress).await?;
+        return check_after_run(context, run, exit_code::of_init).await;
     }
     if options.undo {
         return adopt_dialog::undo(context, options).await;
@@ -350,11 +366,8 @@ async fn show_adoption(
 
 async fn adopt_and_run(context: &Context, options: &Adopt) -> Result<Output> {
     let (adoption, plan) = adopt_dialog::ask_and_adopt(context, options).await?;
-    let context = context
-        .clone()
-        .limited_to(Some(adoption.request.name.clone()));
-    let FinishedRun { record, session } = run::run(&context).await?;
-    let snapshot = check_and_record(&context, session).await;
+    let FinishedRun { record, session } = run::run(context).await?;
+    let snapshot = check_and_record(context, session).await;
 
     let mut text = String::new();
     // For a table that was an inbox already, only the run has changed anything.

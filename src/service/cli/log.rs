@@ -11,7 +11,11 @@ use tracing_subscriber::{
 };
 
 use super::arguments::{Arguments, Command};
-use crate::service::config::{Config, LogFormat};
+use crate::service::{
+    commands::policy::override_warning,
+    config::{Config, LogFormat},
+    inbox::{QualifiedName, Scope},
+};
 
 const LOG_VARIABLE: &str = "INBOXD_LOG";
 
@@ -87,6 +91,13 @@ pub(super) fn warn_about_unknown_variables(config: &Config) {
                  docs/reference.md lists the settings"
             );
         }
+    }
+}
+
+/// Warns if the configuration will replace what a flag of this command stores for an inbox.
+pub(super) fn warn_about_overridden_flags(scope: &Scope, inbox: &QualifiedName) {
+    if let Some(change) = scope.pending_change_of_flags(inbox) {
+        tracing::warn!("{inbox}: {}", override_warning(&change).replace('\n', " "));
     }
 }
 

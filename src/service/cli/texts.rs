@@ -213,6 +213,9 @@ pub(super) fn unmanaged(unmanaged: &Unmanaged) -> String {
          this table, remove those settings.",
         unmanaged.inbox
     );
+    if let Some(command) = &unmanaged.adopt_again {
+        text += &adopt_again(command);
+    }
     if let Some(from) = unmanaged.inserts_fail_from {
         text += &format!(
             "\nWARNING Inserts will fail from {}, when the partitions are used up.\n  \
@@ -222,6 +225,11 @@ pub(super) fn unmanaged(unmanaged: &Unmanaged) -> String {
         );
     }
     text
+}
+
+/// The line with which an undo and `inboxd unmanage` show how to restore the policy.
+pub(super) fn adopt_again(command: &str) -> String {
+    format!("\nTo adopt the table again with the same policy, run `{command}`.")
 }
 
 fn step_line(record: &StepRecord) -> String {
@@ -346,8 +354,13 @@ pub(super) fn partitions(partitions: &[PartitionView]) -> String {
 }
 
 fn partition_cells(partition: &PartitionView) -> [String; 7] {
+    let day = partition.day.map(|day| match partition.from {
+        Some(_) => day.to_string(),
+        // An adopted table also covers all earlier days.
+        None => format!("up to {day}"),
+    });
     let cells = [
-        partition.day.map(|day| day.to_string()),
+        day,
         Some(partition.table.clone()),
         Some(partition.state.to_string()),
         partition.rows_estimate.map(|rows| rows.to_string()),

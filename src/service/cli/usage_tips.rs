@@ -18,7 +18,7 @@ const DATABASE_TIP: &str =
 const GUESSES: &[(&[&str], &str)] = &[
     (
         &["undo", "revert", "rollback", "unadopt"],
-        "to convert an inbox back, run `inboxd adopt --undo`",
+        "to convert an inbox back, run `inboxd adopt --undo --inbox TABLE`",
     ),
     (
         &["convert", "migrate"],
@@ -51,7 +51,7 @@ const GUESSES: &[(&[&str], &str)] = &[
     ),
     (
         &["schedule", "cron", "runs", "--schedule", "--cron"],
-        "set the schedule with INBOXD_SCHEDULE__CRON='0 3 * * *', and restart the service. \
+        "set the schedule with INBOXD_SCHEDULE__CRON='0 */6 * * *', and restart the service. \
          `inboxd status` shows the last run, and the web UI also shows the next one",
     ),
     (
@@ -66,7 +66,7 @@ const GUESSES: &[(&[&str], &str)] = &[
             "cleanup",
         ],
         "`inboxd policy --retention 7d` sets when partitions expire, and `inboxd run` removes \
-         those that are due. `inboxd unmanage` stops maintaining an inbox",
+         those that are due. `inboxd unmanage --inbox TABLE` stops maintaining an inbox",
     ),
     (
         &["find", "lookup", "search"],
@@ -163,7 +163,7 @@ pub(super) fn show_in(error: &mut clap::Error, tip: String) {
 fn tip_for_value(command: &clap::Command, value: &str) -> Option<String> {
     let name = command.get_name();
     if name == "adopt" && value == "undo" {
-        return Some("write `inboxd adopt --undo`".into());
+        return Some("write `inboxd adopt --undo --inbox TABLE`".into());
     }
     if name == "pause" && duration::parse(value).is_err() {
         return Some("a pause applies to all inboxes: write `inboxd pause --for 2h`".into());

@@ -22,7 +22,7 @@ pub(crate) async fn events(
     // A misspelt name is an error. A former inbox still has events, and a new one may have none.
     if let Some(name) = inbox
         && before_id.is_none()
-        && !events.iter().any(|event| event.inboxes.contains(name))
+        && !store.has_events_of(name).await?
     {
         context
             .observe(&mut session)

@@ -23,6 +23,8 @@ pub(crate) struct Paused {
     /// The time at which maintenance resumes automatically.
     pub(crate) until: DateTime<Utc>,
     pub(crate) reason: String,
+    /// The end of a longer pause that this one has replaced, or `null`.
+    pub(crate) shortened_from: Option<DateTime<Utc>>,
     /// Whether a maintenance run is still active, and may send DDL statements until it ends. To
     /// wait for its end, repeat the request until this is false.
     pub(crate) run_active: bool,
@@ -35,7 +37,12 @@ pub(crate) async fn pause(
     end_from_now: impl FnOnce(DateTime<Utc>) -> DateTime<Utc>,
 ) -> Result<Paused> {
     let mut session = context.database.connect().await?;
-    let Observation { now, inboxes, .. } = context.observe(&mut session).await?;
+    let Observation {
+        now,
+        inboxes,
+        pause: earlier,
+        ..
+    } = context.observe(&mut session).await?;
     let until = end_from_now(now);
 
     require_valid_end(until, &inboxes, now)?;
@@ -57,6 +64,7 @@ pub(crate) async fn pause(
     Ok(Paused {
         until,
         reason,
+        shortened_from: earlier.map(|pause| pause.until).filter(|end| *end > until),
         run_active,
     })
 }

@@ -29,6 +29,9 @@ pub(crate) struct InboxPolicy {
     /// Whether the command lets more data go.
     #[serde(skip)]
     pub(crate) is_loosened: bool,
+    /// The warning about the roles that the command has taken out of `consumer_roles`, if any.
+    #[serde(skip)]
+    pub(crate) former_roles_warning: Option<String>,
     /// What the configuration file and the variables will change, once a run or a start of the
     /// service applies them. `None` if they agree with the policy.
     pub(crate) pending_change: Option<String>,
@@ -44,6 +47,7 @@ impl InboxPolicy {
             partition_by: inbox.partition_by,
             pending_change: configured.pending_change(&policy),
             is_loosened: false,
+            former_roles_warning: None,
             policy,
             change: None,
             accepted_ids: None,
@@ -56,6 +60,7 @@ impl InboxPolicy {
         if self.is_loosened {
             warnings.push(loosening_warning(&self.policy));
         }
+        warnings.extend(self.former_roles_warning.clone());
         warnings.extend(self.pending_change.as_deref().map(override_warning));
         warnings
     }
@@ -96,16 +101,14 @@ pub(crate) async fn show(context: &Context) -> Result<Vec<InboxPolicy>> {
 pub(crate) async fn change_one(context: &Context, settings: &Settings) -> Result<InboxPolicy> {
     require_valid(settings)?;
     let mut session = context.database.connect().await?;
-    let inboxes = readable_inboxes(&mut session, context).await?;
-    let [inbox] = &inboxes[..] else {
-        let names: Vec<_> = inboxes.iter().map(Inbox::name).collect();
-        return Err(Error::invalid(format!(
-            "there are several inboxes: add --all, or add --inbox with one of {}",
-            format::list(&names)
-        )));
-    };
-    change_policy::check_fixed_settings(inbox, settings)?;
-    change_inbox(&mut session, context, inbox, settings).await
+    let observation = context.observe(&mut session).await?;
+    // Without any inbox, the hint below would be wrong.
+    observation.require_inbox(&context.scope)?;
+    let inbox = observation
+        .only_inbox(&context.scope)
+        .map_err(|error| error.with_hint("To change all of them, add --all"))?;
+    change_policy::check_fixed_settings(&inbox, settings)?;
+    change_inbox(&mut session, context, &inbox, settings).await
 }
 
 /// Changes the policy of each inbox. After an error, repeating the command changes the rest.
@@ -163,6 +166,7 @@ async fn change_inbox(
     let has_restarted_delay = changed.stored.loosening != inbox.stored.loosening;
     Ok(InboxPolicy {
         is_loosened: has_restarted_delay && !changed.safeguards_given_up().is_empty(),
+        former_roles_warning: change_policy::former_roles_warning(inbox, settings),
         change,
         accepted_ids: effect_on_accepted_ids(inbox, &changed, now),
         ..InboxPolicy::new(context, &changed)

@@ -6,6 +6,7 @@ use serde::Serialize;
 
 use crate::clock;
 use crate::service::{
+    adopt::adopt_again,
     error::{Error, Result},
     format,
     inbox::{Inbox, QualifiedName},
@@ -24,6 +25,8 @@ pub(crate) struct Unmanaged {
     pub(crate) inbox: QualifiedName,
     /// `None` if inserts continue to work without maintenance.
     pub(crate) inserts_fail_from: Option<DateTime<Utc>>,
+    /// The command that restores the policy. `None` if the table is gone, or had no readable one.
+    pub(crate) adopt_again: Option<String>,
 }
 
 /// Removes inboxd's comments and its record of the inbox, even if the table is gone. Fails while a
@@ -42,6 +45,7 @@ pub(crate) async fn unmanage(context: &Context) -> Result<Unmanaged> {
         let unmanaged = Unmanaged {
             inbox: name.clone(),
             inserts_fail_from: None,
+            adopt_again: None,
         };
         store::write(&mut session, unregister_sql(context, &unmanaged)).await?;
         return Ok(unmanaged);
@@ -55,16 +59,19 @@ pub(crate) async fn unmanage(context: &Context) -> Result<Unmanaged> {
         .find(|partition| partition.is_held())
     {
         return Err(Error::invalid(format!(
-            "the partition {} has a retention hold: release the hold with `inboxd release` first",
-            held.name
+            "the partition {} has a retention hold: release it with `inboxd release {}` first",
+            held.name,
+            format::shell_word(&held.name.to_string())
         )));
     }
 
+    let has_policy = !inbox.parent.has_unreadable_policy();
     let unmanaged = Unmanaged {
         inbox: inbox.name().clone(),
         inserts_fail_from: inbox
             .runway_end(now)
             .filter(|end| !inbox.accepts_messages(*end)),
+        adopt_again: has_policy.then(|| adopt_again(&context.database, &inbox).line()),
     };
     let mut statements = remove_comments_sql(&inbox);
     statements.extend(unregister_sql(context, &unmanaged));
@@ -98,6 +105,9 @@ fn unregister_sql(context: &Context, unmanaged: &Unmanaged) -> Vec<Sql> {
             ", whose inserts will fail from {}",
             format::time(from, clock::now())
         );
+    }
+    if let Some(command) = &unmanaged.adopt_again {
+        description += &format!(". To adopt it again, run `{command}`");
     }
     vec![
         inboxes::delete_sql(name),

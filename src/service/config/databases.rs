@@ -11,7 +11,11 @@ use secrecy::{ExposeSecret, SecretString};
 use serde::Deserialize;
 use serde_json::{Map, Value};
 
-use super::{Variables, inbox_settings, redact};
+use super::{
+    Variables,
+    inbox_settings::{self, Overrides},
+    redact,
+};
 use crate::service::{
     format,
     inbox::{Scope, Settings},
@@ -57,8 +61,7 @@ pub(super) struct Sources<'a> {
     pub(super) variables: &'a Variables,
     /// The sections `[[inbox]]` that apply in every database.
     pub(super) inbox_sections: &'a [Settings],
-    /// The settings of flags and environment variables.
-    pub(super) overrides: &'a Settings,
+    pub(super) overrides: &'a Overrides,
 }
 
 impl Sources<'_> {
@@ -101,9 +104,10 @@ impl Sources<'_> {
     pub(super) fn scope(&self, own_sections: Vec<Settings>) -> Scope {
         let mut settings = self.inbox_sections.to_vec();
         settings.extend(own_sections);
-        settings.push(self.overrides.clone());
+        settings.push(self.overrides.variables.clone());
         Scope {
             settings,
+            flags: Box::new(self.overrides.flags.clone()),
             only: None,
         }
     }

@@ -74,14 +74,56 @@ fn parse_section(path: &str, section: &Map<String, Value>, errors: &mut Vec<Stri
     settings
 }
 
-/// Combines the flags of a command with the environment variables. A flag outranks its variable.
-/// Each invalid setting is added to `errors`.
+/// The settings that outrank the configuration file.
+pub(super) struct Overrides {
+    pub(super) flags: Settings,
+    pub(super) variables: Settings,
+    /// Set if the variables were left out, because they belong to another table.
+    pub(super) left_out_warning: Option<String>,
+}
+
+/// Reads the environment variables for a command with these flags. Each invalid setting is added to
+/// `errors`.
+///
+/// 1. With `INBOXD_TABLE`, the variables belong to that table. If `--inbox` names another one, they
+///    are left out.
+/// 2. Otherwise they apply to the table of `--inbox`, or else to all inboxes.
 pub(super) fn from_flags_and_variables(
     flags: Settings,
     variables: &Variables,
     errors: &mut Vec<String>,
-) -> Settings {
-    let mut settings = flags;
+) -> Overrides {
+    let mut variables = parse_variables(variables, errors);
+    let mut left_out_warning = None;
+    if let Some(chosen) = &flags.table {
+        if let Some(other) = variables.table.as_ref().filter(|table| *table != chosen)
+            && !variables.is_empty()
+        {
+            left_out_warning = Some(format!(
+                "the policy settings in the environment variables are left out for {chosen}, \
+                 because INBOXD_TABLE assigns them to {other}"
+            ));
+            variables = Settings::default();
+        }
+        variables.table = Some(chosen.clone());
+    }
+
+    let settings = flags.clone().or(variables.clone());
+    for InvalidSetting { name: key, error } in settings.errors() {
+        let flag = flag_name(key);
+        let variable = variable_name(key);
+        errors.push(format!("--{flag} or {variable}: {error}"));
+    }
+    Overrides {
+        flags,
+        variables,
+        left_out_warning,
+    }
+}
+
+/// Returns the settings of those variables that can be parsed, and adds the others to `errors`.
+fn parse_variables(variables: &Variables, errors: &mut Vec<String>) -> Settings {
+    let mut settings = Settings::default();
     for key in KEYS {
         let variable = variable_name(key);
         let Some(text) = variables.get(&variable) else {
@@ -91,12 +133,6 @@ pub(super) fn from_flags_and_variables(
             Ok(parsed) => settings = settings.or(parsed),
             Err(error) => errors.push(format!("{variable}: {}", error.problem)),
         }
-    }
-
-    for InvalidSetting { name: key, error } in settings.errors() {
-        let flag = flag_name(key);
-        let variable = variable_name(key);
-        errors.push(format!("--{flag} or {variable}: {error}"));
     }
     settings
 }

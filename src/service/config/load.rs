@@ -34,6 +34,8 @@ pub(crate) struct Config {
     pub(crate) variables: Variables,
     /// The environment variables that hold the settings of inboxes, tokens or URLs.
     pub(crate) known_variables: Vec<String>,
+    /// Set if the policy's variables were left out, because they belong to another table.
+    pub(crate) left_out_warning: Option<String>,
 }
 
 impl Config {
@@ -69,6 +71,7 @@ impl Config {
             targets,
             scope: sources.scope(Vec::new()),
             known_variables: known_variables(&file),
+            left_out_warning: overrides.left_out_warning,
             schedule: file.schedule,
             observer: file.observer,
             log: file.log,

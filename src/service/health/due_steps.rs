@@ -28,10 +28,10 @@ const LAST_PARTITION_GROWS: &str = "Inserts continue to work. New messages go in
 const MESSAGES_UNAFFECTED: &str = "Messages are not affected.";
 const NONE_FOR_TODAY: &str = "no partition for today";
 const REMOVE_CAUSE: &str = "Fix the cause of the error. The next maintenance run will try again.";
-const ALLOW_LONGER_WAIT: &str = "inboxd will try again automatically. If a transaction has been \
-    left open, end it. If the consumers' transactions overlap so that one is always open, set \
-    schedule.lock_timeout to more than the duration of the longest transaction. Inserts can then \
-    be blocked for that long, because they queue behind inboxd's lock request.";
+const ALLOW_LONGER_WAIT: &str = "If a transaction has been left open, end it. If the consumers' \
+    transactions overlap so that one is always open, set schedule.lock_timeout to more than the \
+    duration of the longest transaction. Inserts can then be blocked for that long, because they \
+    queue behind inboxd's lock request.";
 
 /// The steps that are due for one inbox, and what became of them in the last run.
 pub(super) struct DueSteps<'a> {
@@ -92,7 +92,8 @@ impl<'a> DueSteps<'a> {
         let run_error = self.last_run.and_then(|run| run.error.as_ref());
         match step_error.or(run_error) {
             Some(error) if phase == Phase::Provide && self.may_need_longer_wait(error) => {
-                problem.caused_by(error).remedy(ALLOW_LONGER_WAIT)
+                let remedy = format!("inboxd will try again automatically. {ALLOW_LONGER_WAIT}");
+                problem.caused_by(error).remedy(remedy)
             }
             Some(error) => problem.caused_by(error).remedy(self.remedy_for_failure()),
             None if self.is_service_absent() => problem.remedy(format!(
@@ -380,23 +381,7 @@ impl<'a> DueSteps<'a> {
     fn blocked_removal_problem(&self) -> Option<Problem> {
         let mut errors = self.errors_of_due_steps(Phase::Remove);
         errors.sort_by_key(|error| error.kind == ErrorKind::UnfinishedWork);
-        let first = errors.first()?;
-        let remedy = match first.kind {
-            _ if self.may_need_longer_wait(first) => ALLOW_LONGER_WAIT,
-            ErrorKind::Busy => {
-                "The removal will continue automatically after the blocking transaction has ended. \
-                 If that transaction has been left open, commit it or roll it back."
-            }
-            ErrorKind::UnfinishedWork => {
-                "Finish the work for the rows that match the keep_while condition, or delete those \
-                 rows."
-            }
-            ErrorKind::InvalidData if self.inbox.policy().keep_while.is_some() => {
-                "Check whether the keep_while condition raises this error for one of the rows."
-            }
-            // No other kind of error has a remedy of its own.
-            _ => REMOVE_CAUSE,
-        };
+        let remedy = self.remedy_for_removal(errors.first()?);
         let summary = match errors.len() {
             1 => "an expired partition cannot be removed".into(),
             count => format!("{count} expired partitions cannot be removed"),
@@ -418,6 +403,32 @@ impl<'a> DueSteps<'a> {
             self.inbox,
             self.observation,
         ))
+    }
+
+    fn remedy_for_removal(&self, error: &Error) -> String {
+        let cure = match error.kind {
+            _ if self.may_need_longer_wait(error) => ALLOW_LONGER_WAIT,
+            ErrorKind::Busy => {
+                "Let the blocking transaction end. If it has been left open, commit it or roll it \
+                 back."
+            }
+            ErrorKind::UnfinishedWork => {
+                "Finish the work for the rows that match the keep_while condition, or delete those \
+                 rows."
+            }
+            ErrorKind::InvalidData if self.inbox.policy().keep_while.is_some() => {
+                "Check whether the keep_while condition raises this error for one of the rows."
+            }
+            // No other kind of error has a remedy of its own.
+            _ => "Fix the cause of the error.",
+        };
+        let run = self.inboxd.with("run");
+        let mut remedy = format!("{cure} To try again before the next scheduled run, use {run}.");
+        if error.kind == ErrorKind::Busy {
+            remedy += " If the scheduled runs always meet a backup, change schedule.cron or your \
+                cron job to another time.";
+        }
+        remedy
     }
 
     /// Warns if the last run could not build the filter, or if the filter is far behind.

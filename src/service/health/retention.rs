@@ -65,7 +65,8 @@ fn stricter_configuration_problem(inbox: &Inbox, inboxd: &Command) -> Option<Pro
     let stored = Safeguards::of_policy(inbox.policy());
     for ((name, configured), (_, stored)) in zip(arguments(&more), arguments(&stored)) {
         if let Some(configured) = configured {
-            let stored = stored.as_deref().unwrap_or("not set");
+            let configured = format::shell_word(&configured);
+            let stored = stored.map_or("not set".into(), |value| format::shell_word(&value));
             problem = problem.detail(format!(
                 "The setting {name} is {stored} in the database, and {configured} in the \
                  configuration."
@@ -104,6 +105,13 @@ fn laxer_configuration_problem(
         return None;
     }
 
+    // An empty `keep_while` removes the stored condition.
+    let configured = Safeguards {
+        retention: at_risk.retention.and(applied.retention),
+        removal_delay: at_risk.removal_delay.and(applied.removal_delay),
+        keep_while: at_risk.keep_while.and(applied.keep_while.clone()),
+        on_expiry: at_risk.on_expiry.and(applied.on_expiry),
+    };
     let summary = "a restart would make the stored policy keep less data";
     let problem = Problem::warning(ProblemKind::PolicyMismatch, summary)
         .detail(format!(
@@ -114,7 +122,7 @@ fn laxer_configuration_problem(
             "If the stored policy is correct, change or remove these settings in the configuration \
              file or the environment variables, and then restart inboxd. If the configuration is \
              correct, store its values with {}.",
-            inboxd.with("policy").with_inbox(inbox.name())
+            policy_command(inbox, &configured, inboxd)
         ));
     Some(problem)
 }
@@ -216,20 +224,19 @@ fn policy_command(inbox: &Inbox, values: &Safeguards, inboxd: &Command) -> Comma
     let mut command = inboxd.with("policy").with_inbox(inbox.name());
     for (name, value) in arguments(values) {
         if let Some(value) = value {
-            command = command.with(format!("--{} {value}", name.replace('_', "-")));
+            command = command.with_option(&name.replace('_', "-"), &value);
         }
     }
     command
 }
 
-/// The name of each setting, and its value as it is written on a command line.
+/// The name of each setting, and its value as a flag takes it.
 fn arguments(values: &Safeguards) -> [(&'static str, Option<String>); 4] {
     let duration = |value: Option<_>| value.map(format::duration_argument);
-    let condition = values.keep_while.as_deref().map(format::shell_word);
     [
         ("retention", duration(values.retention)),
         ("removal_delay", duration(values.removal_delay)),
-        ("keep_while", condition),
+        ("keep_while", values.keep_while.clone()),
         ("on_expiry", values.on_expiry.map(|value| value.to_string())),
     ]
 }

@@ -34,7 +34,7 @@ pub(crate) struct Snapshot {
     /// connected as their owner, or because they have forced row-level security.
     #[schema(value_type = Vec<String>)]
     pub(crate) untested: Vec<QualifiedName>,
-    /// The last maintenance run that has finished, even if it had nothing to do.
+    /// The last maintenance run that has finished, even if it took no steps.
     pub(crate) last_run: Option<RunRecord>,
     /// The service's cron pattern, in UTC. `null` on the command line, which cannot know it.
     pub(crate) schedule: Option<String>,

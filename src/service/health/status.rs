@@ -317,9 +317,9 @@ fn no_inbox_problem(observation: &Observation, inboxd: &Command) -> Option<Probl
     }
 
     let remedy = format!(
-        "To manage an existing table, such as a former inbox, begin with {}, and add \
-         `--inbox TABLE` unless it is public.inbox. To create a new table, run {}.",
-        inboxd.with("adopt --dry-run"),
+        "To manage an existing table, such as a former inbox, begin with {}. To create a new \
+         table, run {}.",
+        inboxd.with("adopt --inbox TABLE --dry-run"),
         inboxd.with("init --inbox NEW_TABLE")
     );
     Some(Problem::warning(ProblemKind::NoInbox, "This database has no inbox").remedy(remedy))

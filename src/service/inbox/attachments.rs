@@ -1,8 +1,9 @@
 //! Decides which of the tables beneath an inbox may have rows that bypassed the guard.
 //!
-//! A table can get such rows while it is detached, or while its guard trigger is disabled. Either
-//! gives it a new [`Attachment::version`]. The comment on the inbox's day function records the
-//! versions that inboxd has checked.
+//! A table can get such rows while it is detached, or while its guard trigger is disabled.
+//! Attaching the table again or enabling the trigger changes its [`Attachment::version`]. inboxd
+//! records the versions that it has checked in the comment on the inbox's day function, so a table
+//! whose current version is missing there may have such rows.
 //!
 //! Invariant: a version is recorded only if its table was empty, or by a transaction that discards
 //! the filter while a count of doubled messages is due. The build of a filter records nothing.

@@ -173,8 +173,11 @@ impl Settings {
 /// The inboxes that a command works on, and the policy settings that were given for them.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Scope {
-    /// Later entries override earlier ones. An entry without a table applies to all inboxes.
+    /// The settings of the configuration file and the variables. Later entries override earlier
+    /// ones. An entry without a table applies to all inboxes.
     pub(crate) settings: Vec<Settings>,
+    /// The flags of the command, which override all of `settings`.
+    pub(crate) flags: Box<Settings>,
     /// The one inbox that the command is limited to. `None` if it works on all inboxes.
     pub(crate) only: Option<QualifiedName>,
 }
@@ -184,22 +187,25 @@ impl Scope {
         self.only.as_ref().is_none_or(|only| only == inbox)
     }
 
-    /// Combines the entries that apply to this inbox. A later entry overrides an earlier one.
+    pub(crate) fn has_settings(&self) -> bool {
+        !self.entries().all(Settings::is_empty)
+    }
+
+    /// The settings for this inbox, from the configuration and the flags.
     pub(crate) fn settings_for(&self, inbox: &QualifiedName) -> Settings {
-        let mut combined = Settings::default();
-        for settings in &self.settings {
-            if settings.table.as_ref().is_none_or(|table| table == inbox) {
-                combined = settings.clone().or(combined);
-            }
-        }
-        combined
+        combine(self.entries(), inbox)
+    }
+
+    /// Describes how a later run without the flags will change what they have stored for an inbox.
+    pub(crate) fn pending_change_of_flags(&self, inbox: &QualifiedName) -> Option<String> {
+        let with_flags = self.settings_for(inbox).apply_to(&Policy::default());
+        combine(self.settings.iter(), inbox).pending_change(&with_flags)
     }
 
     /// The tables that the settings name, sorted. Each is expected to be an inbox.
     pub(crate) fn named_tables(&self) -> Vec<QualifiedName> {
         let tables: BTreeSet<_> = self
-            .settings
-            .iter()
+            .entries()
             .filter_map(|settings| settings.table.clone())
             .filter(|table| self.includes(table))
             .collect();
@@ -213,6 +219,21 @@ impl Scope {
             ..Settings::default()
         });
     }
+
+    fn entries(&self) -> impl Iterator<Item = &Settings> {
+        self.settings.iter().chain([&*self.flags])
+    }
+}
+
+/// Combines the entries that apply to this inbox. A later entry overrides an earlier one.
+fn combine<'a>(entries: impl Iterator<Item = &'a Settings>, inbox: &QualifiedName) -> Settings {
+    let mut combined = Settings::default();
+    for settings in entries {
+        if settings.table.as_ref().is_none_or(|table| table == inbox) {
+            combined = settings.clone().or(combined);
+        }
+    }
+    combined
 }
 
 #[cfg(test)]
@@ -283,7 +304,7 @@ mod tests {
                 ahead_setting(None, 2),
                 ahead_setting(Some("a"), 3),
             ],
-            only: None,
+            ..Scope::default()
         };
         scope.add_table(name("c"));
 

@@ -74,8 +74,10 @@ fn missing_for_owner(table: &Parent) -> Vec<MissingAccess> {
     missing
 }
 
-/// Lists the access that a consumer role lacks. For an insert policy or a sequence, it is enough
-/// that one of its members has the access.
+/// Lists the access that a consumer role lacks.
+///
+/// The role may be a group, whose members are the roles that log in. An insert policy or the use of
+/// a sequence can be granted to such a member directly, so it is missing only if no member has it.
 fn missing_for_group(table: &Parent, group: &RoleFacts) -> Vec<MissingAccess> {
     let mut missing = Vec::new();
     if !group.may_use_schema {

@@ -23,5 +23,5 @@ pub(crate) use self::{
     overdue::{expiry_after_hold, expiry_after_run, overdue_at},
     rules::{plan, store_policy},
     step::{Action, Conditions, Phase, Step, Target},
-    stuck::{long_stuck_since, stuck_after_run},
+    stuck::{RemovalAttempt, long_stuck_since, stuck_after_run},
 };

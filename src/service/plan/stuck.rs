@@ -12,20 +12,34 @@ use crate::service::inbox::{Inbox, Partition, Stuck};
 /// No dump or migration lasts this long, and the inbox has had time to double in size.
 const LIMIT: TimeDelta = TimeDelta::weeks(1);
 
-/// What a run that may remove partitions records about one of them. `has_failed` is whether the run
-/// has failed to remove it, other than because of `keep_while` or a postponement.
+/// What a run has found out by trying to remove a partition.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum RemovalAttempt {
+    Failed,
+    /// The run has not tried, because a standby was busy.
+    Postponed,
+    /// The removal has succeeded or was not planned, or `keep_while` has kept the partition.
+    NotFailed,
+}
+
+/// What a run that may remove partitions records about one of them.
 ///
 /// 1. A due removal is stuck if it has failed, or if a foreign key references the partition.
 /// 2. The period lasts from the first to the last of the consecutive runs that have found it stuck.
 ///    The wait for the next run therefore never counts.
 /// 3. A hold, a pause, an undo or a restart of the removal delay ends the period.
+/// 4. A postponed run has learnt nothing, so it neither ends nor extends the period. It can still
+///    see a foreign key.
 pub(crate) fn stuck_after_run(
     partition: &Partition,
     inbox: &Inbox,
     conditions: Conditions,
-    has_failed: bool,
+    attempt: RemovalAttempt,
 ) -> Option<Stuck> {
-    let has_obstacle = has_failed || is_referenced(partition, inbox);
+    let has_obstacle = attempt == RemovalAttempt::Failed || is_referenced(partition, inbox);
+    if attempt == RemovalAttempt::Postponed && !has_obstacle {
+        return recorded(partition, inbox, conditions);
+    }
     if !has_obstacle || !should_be_removed(partition, inbox, conditions) {
         return None;
     }
@@ -66,7 +80,7 @@ fn should_be_removed(partition: &Partition, inbox: &Inbox, conditions: Condition
 mod tests {
     use std::time::Duration;
 
-    use super::*;
+    use super::{RemovalAttempt::*, *};
     use crate::service::{
         fixtures::*,
         inbox::{Loosening, Safeguards, TableObject},
@@ -74,21 +88,21 @@ mod tests {
     };
 
     /// Makes a run on a day of December, and records what it finds about partition 18.
-    fn run(facts: &mut Facts, day: u32, has_failed: bool) {
+    fn run(facts: &mut Facts, day: u32, attempt: RemovalAttempt) {
         facts.conditions.now = at(day, 12);
         let (inbox, conditions) = (facts.inbox(), facts.conditions);
         let expiry = expiry_after_run(&inbox.partitions[0], inbox.removal_rules(), conditions, DAY);
         facts.row(18).expiry = expiry;
 
         let inbox = facts.inbox();
-        let stuck = stuck_after_run(&inbox.partitions[0], &inbox, conditions, has_failed);
+        let stuck = stuck_after_run(&inbox.partitions[0], &inbox, conditions, attempt);
         facts.row(18).expiry.as_mut().unwrap().stuck = stuck;
     }
 
     fn failed_on_22() -> Facts {
         Facts::guarded().with(|facts| {
             facts.change_policy(|stored| stored.policy.removal_delay = Duration::ZERO);
-            run(facts, 22, true);
+            run(facts, 22, Failed);
         })
     }
 
@@ -103,21 +117,41 @@ mod tests {
             given facts = failed_on_22();
             check failing_since(&facts);
 
-            run(&mut facts, 29, true) => Some(at(22, 12));
-            run(&mut facts, 28, true) => None;
-            run(&mut facts, 29, false) => None;
+            run(&mut facts, 29, Failed) => Some(at(22, 12));
+            run(&mut facts, 28, Failed) => None;
+            run(&mut facts, 29, NotFailed) => None;
             facts.conditions.now += 40 * DAY => None;
-            { run(&mut facts, 25, false); run(&mut facts, 29, true) } => None;
+            { run(&mut facts, 25, NotFailed); run(&mut facts, 29, Failed) } => None;
         }
     }
 
     #[test]
-    fn a_foreign_key_counts_from_the_end_of_the_removal_delay() {
-        let mut facts = Facts::by_message_id();
-        facts.table.incoming_foreign_keys = vec![TableObject::new(&name("orders"), &id("fkey"))];
-        for day in 22..=31 {
-            run(&mut facts, day, false);
-            assert_eq!(failing_since(&facts), (day == 31).then(|| at(24, 12)));
+    fn a_postponed_run_neither_ends_nor_extends_the_week() {
+        cases! {
+            given facts = failed_on_22();
+            check failing_since(&facts);
+
+            run(&mut facts, 29, Postponed) => None;
+            { run(&mut facts, 25, Postponed); run(&mut facts, 29, Failed) } => Some(at(22, 12));
+            { run(&mut facts, 29, Failed); run(&mut facts, 30, Postponed) } => Some(at(22, 12));
+            {
+                run(&mut facts, 23, NotFailed);
+                run(&mut facts, 24, Postponed);
+                run(&mut facts, 31, Failed)
+            } => None;
+        }
+    }
+
+    #[test]
+    fn a_foreign_key_counts_from_the_end_of_the_removal_delay_even_in_postponed_runs() {
+        for attempt in [NotFailed, Postponed] {
+            let mut facts = Facts::by_message_id();
+            let key = TableObject::new(&name("orders"), &id("fkey"));
+            facts.table.incoming_foreign_keys = vec![key];
+            for day in 22..=31 {
+                run(&mut facts, day, attempt);
+                assert_eq!(failing_since(&facts), (day == 31).then(|| at(24, 12)));
+            }
         }
     }
 
@@ -136,7 +170,7 @@ mod tests {
         };
         cases! {
             given facts = failed_on_22();
-            check { run(&mut facts, 29, true); failing_since(&facts).is_some() };
+            check { run(&mut facts, 29, Failed); failing_since(&facts).is_some() };
 
             facts.conditions.resumed_at = Some(at(21, 0)) => true;
             facts.conditions.resumed_at = Some(at(25, 0)) => false;

@@ -12,6 +12,7 @@ use super::{
 };
 use crate::service::{
     error::{Error, Result},
+    format,
     inbox::{Inbox, QualifiedName, Settings},
 };
 
@@ -70,6 +71,23 @@ pub(crate) fn preview(inbox: &Inbox, settings: &Settings, now: DateTime<Utc>) ->
         changed.stored.removed_until = stored.removed_until;
     }
     changed
+}
+
+/// The warning for settings that leave a role out of `consumer_roles`. [`change`] revokes nothing,
+/// because the role may have had its privileges before inboxd granted them.
+pub(crate) fn former_roles_warning(inbox: &Inbox, settings: &Settings) -> Option<String> {
+    let kept = settings.roles()?;
+    let mut former = inbox.policy().consumer_roles.clone();
+    former.retain(|role| !kept.contains(role));
+    if former.is_empty() {
+        return None;
+    }
+    Some(format!(
+        "consumer_roles no longer includes {}. Such a role can still insert into {} until you \
+         revoke its privileges.",
+        format::list(&former),
+        inbox.name()
+    ))
 }
 
 /// Fails if a setting that is only for a new inbox differs from what this inbox has.

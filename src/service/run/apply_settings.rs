@@ -59,6 +59,9 @@ async fn apply_to_inbox(
 
     match change_policy::change(session, inbox, &settings, &context.audit).await {
         Ok(description) => {
+            if let Some(warning) = change_policy::former_roles_warning(inbox, &settings) {
+                tracing::warn!("{warning}");
+            }
             context
                 .memory()
                 .applied_settings

@@ -26,6 +26,13 @@ impl Command {
         command
     }
 
+    /// Returns a copy with `--name value`, and quotes the value for a shell.
+    pub(crate) fn with_option(&self, name: &str, value: &str) -> Self {
+        // As a separate argument, such a value would be read as a flag.
+        let separator = if value.starts_with('-') { '=' } else { ' ' };
+        self.with(format!("--{name}{separator}{}", format::shell_word(value)))
+    }
+
     pub(crate) fn with_inbox(&self, inbox: &QualifiedName) -> Self {
         self.with(format::inbox_flag(inbox))
     }

@@ -189,21 +189,20 @@ impl Observation {
                 format!("{name} is not an inbox. Run `inboxd status` to list the inboxes")
             }
             (None, None) => "this database has no inbox. Run `inboxd init` to create one, or \
-                `inboxd adopt` to convert an existing table"
+                `inboxd adopt --inbox TABLE` to convert an existing table"
                 .into(),
         };
         Err(Error::not_found(message))
     }
 
-    /// Returns the only inbox in the scope. Fails if there is none, or more than one.
+    /// Returns the only inbox in the scope. Fails if there is none, or more than one. An inbox
+    /// whose table is missing or unusable counts too, because the operator may have meant that one.
     pub(crate) fn only_inbox(mut self, scope: &Scope) -> Result<Inbox> {
         self.require_inbox(scope)?;
-        if self.inboxes.len() > 1 {
-            let names: Vec<String> = self
-                .inboxes
-                .iter()
-                .map(|inbox| inbox.name().to_string())
-                .collect();
+        let usable = self.inboxes.iter().map(Inbox::name);
+        let unusable = self.unusable_tables.iter().map(|table| &table.name);
+        let names: Vec<String> = usable.chain(unusable).map(ToString::to_string).collect();
+        if names.len() > 1 {
             return Err(Error::invalid(format!(
                 "this database has several inboxes. Choose one of them with --inbox: {}",
                 names.join(", ")

@@ -22,8 +22,8 @@ use super::{
 };
 use crate::service::{
     error::{Error, ErrorKind, Result},
-    inbox::{Inbox, Partition, Settings},
-    plan::{self, Action, Phase, Step},
+    inbox::{Inbox, Partition},
+    plan::{self, Action, Phase, RemovalAttempt, Step},
     postgres::{
         History, RunRecord, Session, SlotLength, StepRecord, Store, advisory_locks, catalog,
         run_lock, steps,
@@ -285,7 +285,7 @@ impl Run {
     /// Stores the configured settings that are still pending, and records each change or failure as
     /// a step of this run.
     async fn apply_settings(&mut self) -> Result<()> {
-        if self.context.scope.settings.iter().all(Settings::is_empty) {
+        if !self.context.scope.has_settings() {
             return Ok(());
         }
         let inboxes = self.context.observe(&mut self.session).await?.inboxes;
@@ -413,8 +413,14 @@ impl Run {
             let is_postponed =
                 self.standbys.decide(observation, inbox) == standbys::Decision::Postpone;
             for partition in &inbox.partitions {
-                let has_failed = !is_postponed && self.has_failed_to_remove(partition);
-                let stuck = plan::stuck_after_run(partition, inbox, conditions, has_failed);
+                let attempt = if is_postponed {
+                    RemovalAttempt::Postponed
+                } else if self.has_failed_to_remove(partition) {
+                    RemovalAttempt::Failed
+                } else {
+                    RemovalAttempt::NotFailed
+                };
+                let stuck = plan::stuck_after_run(partition, inbox, conditions, attempt);
                 if stuck != partition.expiry.and_then(|expiry| expiry.stuck) {
                     statements.push(partitions::set_stuck_sql(inbox, &partition.name, stuck));
                 }

@@ -133,12 +133,16 @@ async fn nothing_changes_without_a_yes_or_with_a_wrong_flag() {
     let before = scenario.admin.schema(&[]).await;
     assert!(
         scenario
-            .ok(&["adopt", "--dry-run"])
+            .ok(&["adopt", "--inbox=inbox", "--dry-run"])
             .await
             .stdout
             .contains("message key is (message_id)")
     );
-    scenario.inboxd(&["adopt"]).run().await.fails(1, "--yes");
+    scenario
+        .inboxd(&["adopt", "--inbox=inbox"])
+        .run()
+        .await
+        .fails(1, "--yes");
     for (flag, error) in [
         ("--key=topic", "no unique key on (topic)"),
         ("--key=typo", "not one of the table's columns"),
@@ -150,7 +154,7 @@ async fn nothing_changes_without_a_yes_or_with_a_wrong_flag() {
         ),
     ] {
         scenario
-            .inboxd(&["adopt", "--yes", flag])
+            .inboxd(&["adopt", "--inbox=inbox", "--yes", flag])
             .run()
             .await
             .fails(1, error);
@@ -163,7 +167,7 @@ async fn the_dry_run_opens_with_the_conflict_target_the_recommendation_and_the_a
     let scenario = table_with_a_message().await;
     let dry_run = async |flags: &[&str]| {
         scenario
-            .inboxd(&[&["adopt", "--dry-run"], flags].concat())
+            .inboxd(&[&["adopt", "--inbox=inbox", "--dry-run"], flags].concat())
             .run()
             .await
     };
@@ -220,7 +224,12 @@ async fn the_dry_run_opens_with_the_conflict_target_the_recommendation_and_the_a
 #[tokio::test]
 async fn a_note_appears_only_if_it_applies() {
     let scenario = table_with_a_message().await;
-    let dry_run = async || scenario.ok(&["adopt", "--dry-run"]).await.stdout;
+    let dry_run = async || {
+        scenario
+            .ok(&["adopt", "--inbox=inbox", "--dry-run"])
+            .await
+            .stdout
+    };
     let before = dry_run().await;
     let usage = "update inbox set done_at = now();
         create table ar_internal_metadata (); create table topics (name text unique);
@@ -244,7 +253,7 @@ async fn a_note_appears_only_if_it_applies() {
 
 /// The causes of the warnings in a dry run.
 async fn warnings(scenario: &Scenario, flags: &[&str]) -> Vec<String> {
-    let arguments = [&["adopt", "--dry-run", "--json"], flags].concat();
+    let arguments = [&["adopt", "--inbox=inbox", "--dry-run", "--json"], flags].concat();
     let plan = scenario.ok(&arguments).await.json();
     let findings = plan["findings"].as_array().unwrap().iter();
     findings
@@ -295,7 +304,9 @@ async fn the_dry_run_foresees_the_warning_about_a_lock_table_that_is_too_small()
     let summary = "the retention period is too long for PostgreSQL's lock table";
     assert_eq!(warnings(&scenario, &["--retention=56d"]).await, [summary]);
 
-    scenario.ok(&["adopt", "--yes", "--retention=55d"]).await;
+    scenario
+        .ok(&["adopt", "--inbox=inbox", "--yes", "--retention=55d"])
+        .await;
     assert_eq!(scenario.problems().await, [""; 0]);
     scenario.ok(&["policy", "--retention=56d"]).await;
     assert_eq!(scenario.problems().await, [format!("inbox: {summary}")]);
@@ -305,7 +316,9 @@ async fn the_dry_run_foresees_the_warning_about_a_lock_table_that_is_too_small()
 async fn a_jdbc_session_is_a_warning_in_the_dry_run_and_in_the_adoption() {
     let scenario = table_with_a_message().await;
     let warns = async |flags: &[&str]| {
-        let output = scenario.ok(&[&["adopt"], flags].concat()).await;
+        let output = scenario
+            .ok(&[&["adopt", "--inbox=inbox"], flags].concat())
+            .await;
         (output.stdout + &output.stderr).contains("SimpleJdbcInsert")
     };
     let connect = "set application_name = 'PostgreSQL JDBC Driver'";
@@ -326,7 +339,12 @@ async fn a_jdbc_session_is_a_warning_in_the_dry_run_and_in_the_adoption() {
 #[tokio::test]
 async fn a_dry_run_says_what_would_happen_to_a_table_in_any_state() {
     let scenario = table_with_a_message().await;
-    let dry_run = async |flag| scenario.ok(&["adopt", "--dry-run", flag]).await.stdout;
+    let dry_run = async |flag| {
+        scenario
+            .ok(&["adopt", "--inbox=inbox", "--dry-run", flag])
+            .await
+            .stdout
+    };
     assert!(dry_run("--undo").await.contains("no adoption to undo"));
 
     begin_adoption(&scenario).await;
@@ -336,7 +354,7 @@ async fn a_dry_run_says_what_would_happen_to_a_table_in_any_state() {
             .contains("remove the column inbox_day")
     );
 
-    scenario.ok(&["adopt", "--yes"]).await;
+    scenario.ok(&["adopt", "--inbox=inbox", "--yes"]).await;
     assert!(
         dry_run("--undo")
             .await

@@ -13,7 +13,10 @@ async fn the_first_duplicate_names_a_daily_partition_and_an_undo_restores_the_or
         with (fillfactor = 90); create index on inbox (topic) where id > 0";
     scenario.app.execute(table).await;
     let before = scenario.admin.schema(&["--schema=public"]).await;
-    let notes = scenario.ok(&["adopt", "--yes", "--ahead=1"]).await.stderr;
+    let notes = scenario
+        .ok(&["adopt", "--inbox=inbox", "--yes", "--ahead=1"])
+        .await
+        .stderr;
     assert!(notes.contains("daily partitions immediately"), "{notes}");
 
     assert_eq!(scenario.deliver(1).await, Ok(1));
@@ -29,7 +32,7 @@ async fn the_first_duplicate_names_a_daily_partition_and_an_undo_restores_the_or
     assert_eq!(scenario.app.value::<i64>(indexes).await, 2 * 3);
     assert_eq!(scenario.problems().await, [""; 0]);
 
-    scenario.ok(&["adopt", "--undo"]).await;
+    scenario.ok(&["adopt", "--inbox=inbox", "--undo"]).await;
     assert_eq!(scenario.admin.schema(&["--schema=public"]).await, before);
     assert_eq!(scenario.deliver(1).await, Ok(0));
 }
@@ -45,7 +48,13 @@ async fn a_row_that_arrives_before_the_switch_is_kept_for_its_whole_retention_pe
         for message in [1, 2] {
             assert_eq!(scenario.deliver(message).await, Ok(1));
         }
-        let adopt = ["adopt", "--yes", "--retention=1d", "--removal-delay=0s"];
+        let adopt = [
+            "adopt",
+            "--inbox=inbox",
+            "--yes",
+            "--retention=1d",
+            "--removal-delay=0s",
+        ];
         scenario.ok(&adopt).await;
         assert_eq!(scenario.deliver(2).await, Ok(0));
 
@@ -66,7 +75,9 @@ async fn a_table_that_is_emptied_during_its_adoption_keeps_its_day() {
     let scenario = table_with_a_message().await;
     begin_adoption(&scenario).await;
     scenario.app.execute("truncate inbox").await;
-    scenario.ok(&["adopt", "--yes", "--ahead=1"]).await;
+    scenario
+        .ok(&["adopt", "--inbox=inbox", "--yes", "--ahead=1"])
+        .await;
     assert_eq!(scenario.deliver(2).await, Ok(1));
     assert_eq!(
         scenario.app.value::<String>(PARTITIONS_WITH_ROWS).await,
@@ -78,7 +89,7 @@ async fn a_table_that_is_emptied_during_its_adoption_keeps_its_day() {
 async fn an_adoption_that_is_repeated_after_a_truncate_succeeds_and_shows_the_loss() {
     let scenario = Scenario::empty().await;
     scenario.app.execute(TABLE).await;
-    let adopt = ["adopt", "--yes", "--ahead=1"];
+    let adopt = ["adopt", "--inbox=inbox", "--yes", "--ahead=1"];
     scenario.ok(&adopt).await;
     assert_eq!(scenario.deliver(1).await, Ok(1));
 
@@ -100,7 +111,7 @@ async fn a_test_database_from_a_dump_detects_duplicates_400_days_later_without_i
     let recipe = format!("pg_dump{}", recipe.split_once("```").unwrap().0);
 
     let (scenario, tests) = (table_with_a_message().await, Scenario::empty().await);
-    scenario.ok(&["adopt", "--yes"]).await;
+    scenario.ok(&["adopt", "--inbox=inbox", "--yes"]).await;
     scenario.live_days(3).await;
     let variables = [("TEST_DATABASE_URL", tests.admin.url.as_str())];
     crate::support::succeeded(scenario.shell(&recipe, &variables).await);

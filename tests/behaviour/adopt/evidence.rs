@@ -4,7 +4,11 @@ use super::*;
 use crate::support::{Output, scenario::message_id};
 
 async fn adopt(scenario: &Scenario, flags: &[&str]) -> Output {
-    let program = scenario.inboxd(&[&["adopt"], flags].concat());
+    adopt_table(scenario, "inbox", flags).await
+}
+
+async fn adopt_table(scenario: &Scenario, table: &str, flags: &[&str]) -> Output {
+    let program = scenario.inboxd(&[&["adopt", "--inbox", table], flags].concat());
     program.without_test_defaults().run().await
 }
 
@@ -74,7 +78,7 @@ async fn a_table_with_rows_needs_a_retention() {
     let reason = "no retention period was specified";
     assert_stops(&scenario, &["--watch=0s"], NOT_YET, reason).await;
 
-    let program = scenario.inboxd(&["adopt", "--yes"]);
+    let program = scenario.inboxd(&["adopt", "--inbox=inbox", "--yes"]);
     let output = program
         .config("[[inbox]]\nretention = '90d'")
         .run()
@@ -195,12 +199,9 @@ async fn a_uuidv7_inbox_keeps_the_name_and_the_kind_of_its_key() {
         );
         let before: Vec<String> = scenario.app.value(&keys).await;
 
-        adopt(
-            &scenario,
-            &["--yes", "--partition-by=message_id", "--inbox", name],
-        )
-        .await
-        .success();
+        adopt_table(&scenario, name, &["--yes", "--partition-by=message_id"])
+            .await
+            .success();
         assert_eq!(scenario.app.value::<Vec<String>>(&keys).await, before);
         let id = message_id(1);
         let claim =
@@ -233,7 +234,7 @@ async fn a_trigger_that_stamps_updates_is_accepted_once_it_lists_its_columns() {
         .app
         .execute(&trigger.replace("update", "update of topic"))
         .await;
-    scenario.ok(&["adopt", "--yes"]).await;
+    scenario.ok(&["adopt", "--inbox=inbox", "--yes"]).await;
     scenario.live_days(2).await;
     let is_stamped = "select done_at is not null from inbox";
     assert_eq!(scenario.deliver(1).await, Ok(0));

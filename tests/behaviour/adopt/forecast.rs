@@ -66,11 +66,11 @@ async fn live_through_the_forecast(retention_days: i64) {
     let scenario = trimmed_table(retention_days).await;
     let retention = format!("--retention={retention_days}d");
     let plan = scenario
-        .ok(&["adopt", "--dry-run", "--json", &retention])
+        .ok(&["adopt", "--inbox=inbox", "--dry-run", "--json", &retention])
         .await
         .json();
     scenario
-        .ok(&["adopt", "--yes", "--ahead=2", &retention])
+        .ok(&["adopt", "--inbox=inbox", "--yes", "--ahead=2", &retention])
         .await;
     assert_size(&scenario, &plan, "/bytes").await;
 
@@ -114,7 +114,12 @@ async fn the_forecast_for_a_retention_of_7_days_comes_true() {
 #[tokio::test]
 async fn the_forecast_follows_the_policy_and_says_what_it_assumes() {
     let scenario = table_with_a_message().await;
-    let dry_run = async |flag| scenario.ok(&["adopt", "--dry-run", flag]).await.stdout;
+    let dry_run = async |flag| {
+        scenario
+            .ok(&["adopt", "--inbox=inbox", "--dry-run", flag])
+            .await
+            .stdout
+    };
     assert!(dry_run("--retention=7d").await.contains("run `analyze`"));
 
     scenario.app.execute("analyze inbox").await;
@@ -140,7 +145,7 @@ async fn a_bulk_load_counts_as_part_of_a_whole_day() {
         analyze inbox";
     scenario.app.execute(table).await;
     let plan = scenario
-        .ok(&["adopt", "--dry-run", "--json", "--key=id"])
+        .ok(&["adopt", "--inbox=inbox", "--dry-run", "--json", "--key=id"])
         .await
         .json();
     let rows = plan["forecast"]["disk"]["rows_per_day"].as_i64().unwrap();
@@ -158,7 +163,7 @@ async fn with_two_time_columns_the_rate_is_right_or_unknown() {
         from generate_series(1, 10000) as n;
         analyze inbox";
     scenario.app.execute(table).await;
-    let dry_run = ["adopt", "--dry-run", "--json"];
+    let dry_run = ["adopt", "--inbox=inbox", "--dry-run", "--json"];
 
     for (change, origin, rates) in [
         ("", "rate is unknown", 1_428..1_429),

@@ -21,14 +21,15 @@ async fn the_key_is_chosen_only_if_no_other_could_be_meant() {
     ] {
         let table = format!("drop table if exists inbox; create table inbox ({columns})");
         scenario.app.execute(&table).await;
-        let dry_run = scenario.inboxd(&["adopt", "--dry-run", "--json"]);
+        let dry_run = scenario.inboxd(&["adopt", "--inbox=inbox", "--dry-run", "--json"]);
         let plan = dry_run.run().await.json();
 
         let offer = plan["findings"][0]["remedy"].as_str().unwrap_or_default();
         let first_offered = offer.split('`').nth(1).unwrap_or_default();
+        let repeated = "inboxd adopt --inbox=inbox --dry-run --json --key ";
         let answer = match plan["key"][0].as_str() {
             Some(key) => Ok(key),
-            None => Err(first_offered.trim_start_matches("inboxd adopt --dry-run --json --key ")),
+            None => Err(first_offered.trim_start_matches(repeated)),
         };
         assert_eq!(answer, expected, "{columns}: {plan}");
         assert_eq!(plan["answer"] == "ready", expected.is_ok(), "{plan}");
@@ -44,7 +45,13 @@ async fn the_printed_command_adopts_a_table_with_a_generated_uuid_beside_its_key
     scenario.app.execute(table).await;
     assert_eq!(scenario.deliver(1).await, Ok(1));
 
-    let adopt = ["adopt", "--retention=9d", "--keep-while", "topic = 'a'"];
+    let adopt = [
+        "adopt",
+        "--inbox=inbox",
+        "--retention=9d",
+        "--keep-while",
+        "topic = 'a'",
+    ];
     let stopped = scenario.inboxd(&adopt).run().await;
     stopped.fails(1, "more than one unique key");
     paste(&scenario, &stopped.stderr, "--key message_id").await;
@@ -67,8 +74,14 @@ async fn a_second_key_of_the_application_must_be_accepted_and_can_be_dropped_as_
         attempt(&scenario.app, &insert).await
     };
 
-    let adopt = ["adopt", "--yes", "--key=event_id", "--accept-differences"];
-    let stopped = scenario.inboxd(&adopt[..3]).run().await;
+    let adopt = [
+        "adopt",
+        "--inbox=inbox",
+        "--yes",
+        "--key=event_id",
+        "--accept-differences",
+    ];
+    let stopped = scenario.inboxd(&adopt[..4]).run().await;
     stopped.fails(1, "inbox_order_id_key will be enforced only within");
     stopped.fails(1, "Drop that key before the adoption");
     assert!(scenario.admin.is_inbox_ordinary().await);
@@ -89,7 +102,7 @@ async fn a_second_key_of_the_application_must_be_accepted_and_can_be_dropped_as_
     }
     assert_eq!(scenario.problems().await, [""; 0]);
     scenario
-        .ok(&["adopt", "--undo", "--accept-differences"])
+        .ok(&["adopt", "--inbox=inbox", "--undo", "--accept-differences"])
         .await;
     assert_eq!(deliver("e").await, Ok(1));
 }
@@ -99,7 +112,7 @@ async fn a_wider_unique_index_is_a_warning_that_says_how_to_change_the_key() {
     let scenario = Scenario::empty().await;
     let table = "create table inbox (id int primary key, topic text, unique (topic, id))";
     scenario.app.execute(table).await;
-    scenario.ok(&["adopt", "--yes"]).await;
+    scenario.ok(&["adopt", "--inbox=inbox", "--yes"]).await;
     let harmless = "alter table inbox add consumer text not null;
         create unique index narrow on inbox (id, inbox_day) include (consumer)";
     scenario.app.execute(harmless).await;
@@ -116,7 +129,7 @@ async fn a_wider_unique_index_is_a_warning_that_says_how_to_change_the_key() {
         assert_eq!(scenario.problems().await, [""; 0]);
     }
 
-    let adopt = ["adopt", "--yes", "--key=consumer,id"];
+    let adopt = ["adopt", "--inbox=inbox", "--yes", "--key=consumer,id"];
     let refused = scenario.inboxd(&adopt).run().await;
     scenario
         .app

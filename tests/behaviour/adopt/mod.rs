@@ -31,7 +31,13 @@ async fn table_with_a_message() -> Scenario {
 /// Leaves the table as an adoption does that is killed after it has added its column.
 async fn begin_adoption(scenario: &Scenario) {
     // A busy machine can exceed the default timeout, and psql does not retry as inboxd does.
-    let dry_run = ["adopt", "--dry-run", "--json", "--lock-timeout=10s"];
+    let dry_run = [
+        "adopt",
+        "--inbox=inbox",
+        "--dry-run",
+        "--json",
+        "--lock-timeout=10s",
+    ];
     let plan = scenario.ok(&dry_run).await.json();
     for step in &plan["steps"].as_array().unwrap()[..2] {
         let statements: Vec<String> = serde_json::from_value(step["statements"].clone()).unwrap();
@@ -84,6 +90,7 @@ async fn grants_checks_keys_policies_and_sequences_follow_to_the_new_partitions(
     scenario
         .ok(&[
             "adopt",
+            "--inbox=inbox",
             "--yes",
             "--retention=2d",
             "--removal-delay=0s",
@@ -139,7 +146,13 @@ async fn an_event_trigger_adds_no_policy_to_the_inbox() {
         create event trigger open_up on ddl_command_end when tag in ('CREATE TABLE')
         execute function open_up()";
     scenario.admin.execute(open_new_tables).await;
-    let adopt = ["adopt", "--yes", "--subscribers-ready", "--key=message_id"];
+    let adopt = [
+        "adopt",
+        "--inbox=inbox",
+        "--yes",
+        "--subscribers-ready",
+        "--key=message_id",
+    ];
     scenario.ok(&adopt).await;
 
     let policies = "select string_agg(policyname, ' ') from pg_policies where tablename = 'inbox'";
@@ -150,8 +163,13 @@ async fn an_event_trigger_adds_no_policy_to_the_inbox() {
 #[ignore = "slow"]
 async fn a_repeated_adoption_prints_its_change_of_the_policy() {
     let scenario = table_with_a_message().await;
-    scenario.ok(&["adopt", "--yes", "--retention=7d"]).await;
-    let text = scenario.ok(&["adopt", "--retention=9d"]).await.stdout;
+    scenario
+        .ok(&["adopt", "--inbox=inbox", "--yes", "--retention=7d"])
+        .await;
+    let text = scenario
+        .ok(&["adopt", "--inbox=inbox", "--retention=9d"])
+        .await
+        .stdout;
     assert!(text.contains("from 7 days to 9 days"), "{text}");
 }
 
@@ -162,7 +180,7 @@ async fn an_interrupted_adoption_has_no_deadline() {
     begin_adoption(&scenario).await;
     scenario.skip_days(60);
     assert_eq!(scenario.deliver(2).await, Ok(1));
-    scenario.ok(&["adopt", "--yes"]).await;
+    scenario.ok(&["adopt", "--inbox=inbox", "--yes"]).await;
     scenario.live_days(3).await;
     assert_eq!(
         (scenario.deliver(1).await, scenario.deliver(2).await),
@@ -176,6 +194,7 @@ async fn a_partition_with_unfinished_work_is_kept_with_a_warning() {
     scenario
         .ok(&[
             "adopt",
+            "--inbox=inbox",
             "--yes",
             "--retention=1d",
             "--removal-delay=0s",
@@ -217,7 +236,7 @@ async fn without_the_function_of_keep_while_partitions_are_kept_until_the_condit
     let condition = "--keep-while=topic is null";
     let policy = ["--retention=1d", "--removal-delay=0s", condition];
     scenario
-        .ok(&[&["adopt", "--yes"], &policy[..]].concat())
+        .ok(&[&["adopt", "--inbox=inbox", "--yes"], &policy[..]].concat())
         .await;
     let drop = "do $$ begin execute (select 'drop function ' || oid::regprocedure
         from pg_proc where proname ~ '^keep_while'); end $$";
@@ -277,7 +296,7 @@ async fn a_table_that_takes_the_place_of_an_inbox_is_searched_for_its_own_messag
         .app
         .execute(&format!("drop table inbox; {TABLE}; {}", insert(2)))
         .await;
-    scenario.ok(&["adopt", "--yes"]).await;
+    scenario.ok(&["adopt", "--inbox=inbox", "--yes"]).await;
     scenario.live_days(2).await;
     assert_eq!(
         (scenario.deliver(1).await, scenario.deliver(2).await),
@@ -288,7 +307,10 @@ async fn a_table_that_takes_the_place_of_an_inbox_is_searched_for_its_own_messag
 #[tokio::test]
 #[ignore = "slow"]
 async fn init_succeeds_and_changes_nothing_after_the_only_inbox_was_handed_back() {
-    for hand_back in [&["unmanage"][..], &["adopt", "--undo", "--yes"]] {
+    for hand_back in [
+        &["unmanage", "--inbox=inbox"][..],
+        &["adopt", "--inbox=inbox", "--undo", "--yes"],
+    ] {
         let scenario = Scenario::inbox().await;
         scenario.ok(hand_back).await;
         let schema = scenario.admin.schema(&[]).await;
@@ -305,14 +327,16 @@ async fn init_succeeds_and_changes_nothing_after_the_only_inbox_was_handed_back(
 #[tokio::test]
 async fn an_inbox_that_is_handed_back_works_without_inboxd_and_can_be_adopted_again() {
     let scenario = Scenario::inbox().await;
-    scenario.ok(&["unmanage"]).await;
+    scenario.ok(&["unmanage", "--inbox=inbox"]).await;
     scenario.app.execute("drop schema inboxd cascade").await;
     scenario.skip_days(30);
     assert_eq!(
         (scenario.deliver(1).await, scenario.deliver(2).await),
         (Ok(0), Ok(1))
     );
-    scenario.ok(&["adopt", "--yes", "--retention=7d"]).await;
+    scenario
+        .ok(&["adopt", "--inbox=inbox", "--yes", "--retention=7d"])
+        .await;
     assert_eq!(
         (scenario.deliver(2).await, scenario.problems().await),
         (Ok(0), vec![])
@@ -324,11 +348,15 @@ async fn an_inbox_that_is_handed_back_works_without_inboxd_and_can_be_adopted_ag
 async fn an_inbox_is_not_adopted_again_without_a_retention() {
     let scenario = Scenario::inbox_with(&["--retention=90d"]).await;
     scenario.live_days(1).await;
-    scenario.ok(&["unmanage"]).await;
+    scenario.ok(&["unmanage", "--inbox=inbox"]).await;
     scenario.skip_days(10);
-    let adopt = scenario.inboxd(&["adopt", "--yes"]).without_test_defaults();
+    let adopt = scenario
+        .inboxd(&["adopt", "--inbox=inbox", "--yes"])
+        .without_test_defaults();
     adopt.run().await.fails(1, "Add --retention");
-    scenario.ok(&["adopt", "--yes", "--retention=90d"]).await;
+    scenario
+        .ok(&["adopt", "--inbox=inbox", "--yes", "--retention=90d"])
+        .await;
     scenario.live_days(3).await;
     assert_eq!(scenario.deliver(1).await, Ok(0));
 }
@@ -342,8 +370,10 @@ async fn an_inbox_that_is_adopted_again_does_not_create_its_removed_uuidv7_parti
     scenario.ok(&["hold", "2027-02-28", "--reason=audit"]).await;
     scenario.live_days(6).await;
     scenario.ok(&["release", "2027-02-28"]).await;
-    scenario.ok(&["unmanage"]).await;
-    scenario.ok(&["adopt", "--yes", "--retention=14d"]).await;
+    scenario.ok(&["unmanage", "--inbox=inbox"]).await;
+    scenario
+        .ok(&["adopt", "--inbox=inbox", "--yes", "--retention=14d"])
+        .await;
     assert_eq!(scenario.deliver(1).await, Err("23514".into()));
 }
 
@@ -357,23 +387,6 @@ async fn unmanage_fails_if_it_cannot_remove_the_markers() {
 }
 
 #[tokio::test]
-#[ignore = "slow"]
-async fn an_undo_without_a_name_takes_the_only_inbox_or_asks_for_the_flag() {
-    let scenario = Scenario::empty().await;
-    let undo = async || scenario.inboxd(&["adopt", "--undo"]).run().await;
-    undo().await.fails(1, "specify your table with --inbox");
-
-    for name in ["--inbox=events", "--inbox=orders"] {
-        scenario.ok(&["init", "--ahead=1", name]).await;
-    }
-    undo().await.fails(1, "public.events, public.orders");
-
-    scenario.ok(&["unmanage", "--inbox=orders"]).await;
-    let output = undo().await.success().stdout;
-    assert!(output.contains("public.events is an ordinary table"));
-}
-
-#[tokio::test]
 async fn a_consumer_role_can_use_the_sequence_of_a_serial_column() {
     let scenario = table_with_a_message().await;
     scenario.admin.execute("create role orders login").await;
@@ -382,7 +395,7 @@ async fn a_consumer_role_can_use_the_sequence_of_a_serial_column() {
         .execute("alter table inbox add number serial")
         .await;
     scenario
-        .ok(&["adopt", "--yes", "--consumer-roles=orders"])
+        .ok(&["adopt", "--inbox=inbox", "--yes", "--consumer-roles=orders"])
         .await;
     assert_eq!(
         attempt(&scenario.admin.as_role("orders"), &insert(2)).await,
@@ -405,7 +418,7 @@ async fn a_trigger_that_the_health_check_accepts_follows_to_the_new_partitions()
             'begin new.done_at := now(); return new; end';
         create trigger stamp before update of topic on inbox for each row execute function stamp()";
     scenario.app.execute(trigger).await;
-    scenario.ok(&["adopt", "--yes"]).await;
+    scenario.ok(&["adopt", "--inbox=inbox", "--yes"]).await;
     scenario.live_days(2).await;
     assert_eq!(scenario.deliver(2).await, Ok(1));
     assert_eq!(scenario.problems().await, [""; 0]);

@@ -117,7 +117,9 @@ async fn adopt_under_load(table: &str, recognises: bool) {
             world.interrupt(recognises).await;
             world.interrupt(false).await;
         }
-        world.execute(&["adopt", "--yes"], &[]).await;
+        world
+            .execute(&["adopt", "--inbox=inbox", "--yes"], &[])
+            .await;
         catalogs.push(
             world
                 .database
@@ -195,7 +197,7 @@ impl World<'_> {
     /// Kills the program in each step. If `undo` is set, undoes what it has done after each kill.
     async fn interrupt(&self, undo: bool) {
         let adopt = async |flag| {
-            inboxd(&self.database, &["adopt", flag, "--json"])
+            inboxd(&self.database, &["adopt", "--inbox=inbox", flag, "--json"])
                 .clock(&self.server.clock)
                 .run()
                 .await
@@ -209,7 +211,8 @@ impl World<'_> {
             .map(|step| step["title"].as_str().unwrap());
         let titles: Vec<&str> = titles.collect();
         for step in 0..=titles.len() {
-            self.execute(&["adopt", "--yes"], &titles[step..]).await;
+            self.execute(&["adopt", "--inbox=inbox", "--yes"], &titles[step..])
+                .await;
             if undo {
                 self.note(&format!("{:?}", adopt("--undo").await));
                 assert_eq!(self.database.schema(&["--schema=public"]).await, before);

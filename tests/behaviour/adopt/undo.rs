@@ -16,14 +16,15 @@ const RARE_PARTS: &str = r#"
     comment on policy known on inbox is 'c'; comment on sequence inbox_id_seq is 'd';
     comment on constraint inbox_topic_check on inbox is 'e'"#;
 
-const SHORT_LIFE: [&str; 5] = [
+const SHORT_LIFE: [&str; 6] = [
     "adopt",
+    "--inbox=inbox",
     "--yes",
     "--key=message_id",
     "--retention=2d",
     "--removal-delay=0s",
 ];
-const UNDO: [&str; 2] = ["adopt", "--undo"];
+const UNDO: [&str; 3] = ["adopt", "--inbox=inbox", "--undo"];
 const UNFINISHED: &str = "inbox: the conversion back to an ordinary table is not complete";
 
 async fn definition(scenario: &Scenario) -> String {
@@ -123,7 +124,7 @@ async fn large_rows_move_in_small_transactions() {
         .app
         .execute("alter table inbox alter topic set storage external")
         .await;
-    scenario.ok(&["adopt", "--yes"]).await;
+    scenario.ok(&["adopt", "--inbox=inbox", "--yes"]).await;
     scenario.live_days(2).await;
     let fill = "insert into inbox select gen_random_uuid(), repeat('x', (n / 1001) * 300000)
         from generate_series(1, 1020) as n";
@@ -160,7 +161,13 @@ async fn an_undo_is_refused_with_the_remedy_before_it_changes_anything() {
         .execute(&format!("{table}; {}", insert(1)))
         .await;
     scenario
-        .ok(&["adopt", "--yes", "--key=message_id", "--accept-differences"])
+        .ok(&[
+            "adopt",
+            "--inbox=inbox",
+            "--yes",
+            "--key=message_id",
+            "--accept-differences",
+        ])
         .await;
     live(&scenario, 2..5).await;
     let clash = format!(
@@ -214,7 +221,10 @@ async fn an_undo_is_refused_with_the_remedy_before_it_changes_anything() {
     scenario.ok(&["pause", "--for=1h"]).await;
     scenario.inboxd(&UNDO).run().await.fails(1, "inboxd resume");
     scenario.ok(&["resume"]).await;
-    let costs = scenario.ok(&["adopt", "--undo", "--dry-run"]).await.stdout;
+    let costs = scenario
+        .ok(&["adopt", "--inbox=inbox", "--undo", "--dry-run"])
+        .await
+        .stdout;
     assert!(
         ["3 rows must be moved", "disk space", "40001"]
             .iter()
@@ -232,7 +242,7 @@ pub(super) async fn interrupt_undo(scenario: &Scenario) {
             as 'begin raise data_corrupted; end';
         create trigger fail after insert on inbox for each row execute function fail()";
     scenario.app.execute(fail).await;
-    let undo = scenario.inboxd(&["adopt", "--undo", "--accept-moves"]);
+    let undo = scenario.inboxd(&["adopt", "--inbox=inbox", "--undo", "--accept-moves"]);
     undo.run().await.fails(1, "--undo --cancel");
     scenario.app.execute("drop function fail cascade").await;
 }
@@ -255,7 +265,9 @@ async fn an_unfinished_undo_is_a_warning_survives_midnight_and_can_be_cancelled(
             "nothing expires meanwhile"
         );
 
-        scenario.ok(&["adopt", "--undo", "--cancel"]).await;
+        scenario
+            .ok(&["adopt", "--inbox=inbox", "--undo", "--cancel"])
+            .await;
         assert_eq!(scenario.problems().await, [""; 0]);
         if days_to_wait > 0 {
             live(&scenario, 20..21).await;
@@ -305,7 +317,7 @@ async fn cancelling_an_undo_removes_nothing_that_the_configuration_keeps_and_sto
     scenario.app.execute(more_rows).await;
     interrupt_undo(&scenario).await;
 
-    let cancel = scenario.inboxd(&["adopt", "--undo", "--cancel"]);
+    let cancel = scenario.inboxd(&["adopt", "--inbox=inbox", "--undo", "--cancel"]);
     cancel.config(KEEP_30_DAYS).run().await.success();
     assert_eq!(scenario.deliver(1).await, Ok(0));
     let policies = scenario.ok(&["policy", "--json"]).await.json();
@@ -328,7 +340,7 @@ async fn a_row_that_a_worker_has_locked_moves_after_its_commit_and_keeps_the_upd
     .await;
     assert_eq!(scenario.deliver(2).await, Ok(1));
     let cancel = scenario
-        .inboxd(&["adopt", "--undo", "--cancel"])
+        .inboxd(&["adopt", "--inbox=inbox", "--undo", "--cancel"])
         .run()
         .await;
     cancel.fails(1, "Stop that command first");
@@ -360,7 +372,7 @@ async fn a_publication_follows_the_table_in_both_directions() {
     );
     scenario.admin.execute(&publish).await;
     let before = scenario.admin.schema(&["-N", "inboxd*"]).await;
-    let adopt = ["adopt", "--yes", "--subscribers-ready"];
+    let adopt = ["adopt", "--inbox=inbox", "--yes", "--subscribers-ready"];
     scenario
         .inboxd(&adopt)
         .run()
@@ -374,7 +386,7 @@ async fn a_publication_follows_the_table_in_both_directions() {
     as_superuser(&adopt).await.success();
     assert_eq!(scenario.app.value::<String>(published).await, expected);
     live(&scenario, 2..5).await;
-    as_superuser(&["adopt", "--undo", "--accept-moves"])
+    as_superuser(&["adopt", "--inbox=inbox", "--undo", "--accept-moves"])
         .await
         .success();
     assert_eq!(scenario.admin.schema(&["-N", "inboxd*"]).await, before);
@@ -387,7 +399,10 @@ async fn a_table_that_a_publication_excludes_is_refused_in_both_directions() {
         return;
     }
     let exclude = "create publication feed for all tables except (table inbox)";
-    for command in [&["adopt"][..], &["adopt", "--undo"]] {
+    for command in [
+        &["adopt", "--inbox=inbox"][..],
+        &["adopt", "--inbox=inbox", "--undo"],
+    ] {
         scenario.admin.execute(exclude).await;
         let before = scenario.admin.schema(&[]).await;
         for flag in ["--dry-run", "--yes"] {
@@ -413,7 +428,7 @@ async fn an_undo_does_not_read_the_old_rows_while_no_other_partition_has_any() {
         let query = format!("select pg_stat_get_tuples_returned('{table}'::regclass)");
         scenario.admin.value(&query).await
     };
-    scenario.ok(&["adopt", "--yes"]).await;
+    scenario.ok(&["adopt", "--inbox=inbox", "--yes"]).await;
     let before = rows_read("inbox_adopted").await;
     scenario.ok(&UNDO).await;
     assert_eq!(rows_read("inbox").await, before);

@@ -6,15 +6,16 @@ use crate::support::{
     scenario::{attempt_on, commit},
 };
 
-const ADOPT: [&str; 5] = [
+const ADOPT: [&str; 6] = [
     "adopt",
+    "--inbox=inbox",
     "--yes",
     "--watch=0s",
     "--retention=2d",
     "--removal-delay=0s",
 ];
-const UNDO: [&str; 2] = ["adopt", "--undo"];
-const DRY_RUN: [&str; 3] = ["adopt", "--undo", "--dry-run"];
+const UNDO: [&str; 3] = ["adopt", "--inbox=inbox", "--undo"];
+const DRY_RUN: [&str; 4] = ["adopt", "--inbox=inbox", "--undo", "--dry-run"];
 
 async fn definition(scenario: &Scenario) -> String {
     scenario.admin.schema(&["-N", "inboxd*"]).await
@@ -189,7 +190,7 @@ async fn a_difference_that_can_be_known_is_refused_before_anything_changes_until
     }
     assert_eq!(scenario.admin.schema(&[]).await, before);
 
-    let accept = ["adopt", "--undo", "--accept-differences"];
+    let accept = ["adopt", "--inbox=inbox", "--undo", "--accept-differences"];
     let accepted = scenario.ok(&accept).await.stdout;
     for difference in differences {
         assert!(accepted.contains(difference), "{accepted}");
@@ -213,7 +214,7 @@ async fn undo_with(scenario: &Scenario, damage: &str) -> Output {
            execute function damage()"
     );
     scenario.admin.execute(&trigger).await;
-    let undo = ["adopt", "--undo", "--accept-moves"];
+    let undo = ["adopt", "--inbox=inbox", "--undo", "--accept-moves"];
     scenario.inboxd(&undo).run().await
 }
 

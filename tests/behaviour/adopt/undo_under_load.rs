@@ -53,7 +53,13 @@ async fn undo_under_load(retention: &str, empty_days: i64) {
     .await;
     let before = scenario.admin.schema(&["--table=inbox"]).await;
     scenario
-        .ok(&["adopt", "--yes", retention, "--removal-delay=0s"])
+        .ok(&[
+            "adopt",
+            "--inbox=inbox",
+            "--yes",
+            retention,
+            "--removal-delay=0s",
+        ])
         .await;
     scenario.live_days(empty_days).await;
     for day_number in 0..7 {
@@ -87,7 +93,7 @@ async fn undo_under_load(retention: &str, empty_days: i64) {
     assert_eq!(scenario.admin.schema(&["--table=inbox"]).await, before);
     let left = scenario.admin.schema(&["--schema=inboxd_partitions"]).await;
     assert_eq!(left.matches("CREATE").count(), 1, "{left}");
-    scenario.ok(&["adopt", "--yes"]).await;
+    scenario.ok(&["adopt", "--inbox=inbox", "--yes"]).await;
     stop.cancel();
     let updates = worker.await.unwrap();
     traffic.assert_processed_once(app).await;
@@ -101,7 +107,9 @@ async fn undo_under_load(retention: &str, empty_days: i64) {
 
 /// Runs the undo to its end, or kills it shortly after it has begun a step.
 async fn undo_until(scenario: &Scenario, step: Option<&str>) {
-    let mut program = scenario.inboxd(&["adopt", "--undo"]).start();
+    let mut program = scenario
+        .inboxd(&["adopt", "--inbox=inbox", "--undo"])
+        .start();
     let start = Instant::now();
     while program.process.try_wait().unwrap().is_none() {
         assert!(

@@ -12,7 +12,7 @@ async fn assert_names_blocker(scenario: &Scenario, flag: &str, statement: &str) 
     let mut blocker = scenario.open_transaction(statement).await;
     let pid = sqlx::query_scalar("select pg_backend_pid()");
     let pid: i32 = pid.fetch_one(&mut blocker).await.unwrap();
-    let mut program = scenario.inboxd(&["adopt", flag]).start();
+    let mut program = scenario.inboxd(&["adopt", "--inbox=inbox", flag]).start();
 
     let remedy = format!("select pg_terminate_backend({pid})");
     wait_for_output(&program, &remedy).await;
@@ -63,13 +63,18 @@ async fn a_vacuum_against_wraparound_is_named_by_the_dry_run_and_by_the_adoption
     let pid: i32 = scenario.admin.value(&format!("select pid {vacuum}")).await;
 
     let session = format!("Session {pid} (autovacuum)");
-    let text = scenario.ok(&["adopt", "--dry-run"]).await.stdout;
+    let text = scenario
+        .ok(&["adopt", "--inbox=inbox", "--dry-run"])
+        .await
+        .stdout;
     assert!(
         text.contains("against wraparound") && text.contains(&session),
         "{text}"
     );
 
-    let program = scenario.inboxd(&["adopt", "--yes"]).start();
+    let program = scenario
+        .inboxd(&["adopt", "--inbox=inbox", "--yes"])
+        .start();
     let remedy = format!("select pg_cancel_backend({pid})");
     wait_for_output(&program, &remedy).await;
     scenario.admin.execute(&remedy).await;
@@ -82,7 +87,13 @@ async fn only_the_attempt_that_succeeds_explains_the_changes_and_none_mentions_b
     scenario.admin.execute("create role orders login").await;
     let mut text = String::new();
     for (watch, code) in [("--watch=1s", 1), ("--watch=0s", 0)] {
-        let adopt = ["adopt", "--yes", "--consumer-roles=orders", watch];
+        let adopt = [
+            "adopt",
+            "--inbox=inbox",
+            "--yes",
+            "--consumer-roles=orders",
+            watch,
+        ];
         let output = scenario.inboxd(&adopt).run().await;
         assert_eq!(output.code, Some(code), "{output:?}");
         text += &(output.stderr + &output.stdout);

@@ -68,7 +68,11 @@ async fn shared_table(server: Server) -> Scenario {
 }
 
 async fn adopt(scenario: &Scenario, flags: &[&str]) -> Output {
-    let arguments = [&["adopt", "--yes", "--retention=7d"], flags].concat();
+    let arguments = [
+        &["adopt", "--inbox=inbox", "--yes", "--retention=7d"],
+        flags,
+    ]
+    .concat();
     scenario
         .inboxd(&arguments)
         .without_test_defaults()
@@ -78,7 +82,7 @@ async fn adopt(scenario: &Scenario, flags: &[&str]) -> Output {
 
 /// An adoption whose observation period has begun, and will not end by itself.
 async fn start_watch(scenario: &Scenario, flags: &[&str]) -> Service {
-    let arguments = [&["adopt", "--yes", "--watch=10m"], flags].concat();
+    let arguments = [&["adopt", "--inbox=inbox", "--yes", "--watch=10m"], flags].concat();
     let program = scenario.inboxd(&arguments).start();
     let is_observing = async || program.log().contains("inboxd: observe").then_some(());
     eventually("the watch", is_observing).await;
@@ -119,7 +123,10 @@ async fn statements_in_use_are_refused(setup: &str, blindness: Option<&str>) {
         assert_eq!(scenario.admin.schema(&[]).await, before);
     }
     if let Some(cause) = blindness {
-        let plan = scenario.ok(&["adopt", "--dry-run", "--json"]).await.json();
+        let plan = scenario
+            .ok(&["adopt", "--inbox=inbox", "--dry-run", "--json"])
+            .await
+            .json();
         assert!(plan["watch"].as_str().unwrap().contains(cause), "{plan}");
     }
 
@@ -358,12 +365,15 @@ async fn a_watch_ends_when_its_command_is_killed_and_an_undo_removes_its_trigger
     let change = "alter table inbox alter message_id type text";
     let error = scenario.app.psql(change).await.unwrap_err();
     assert!(error.contains("inboxd_watch_key_update"), "{error}");
-    let dry_run = scenario.ok(&["adopt", "--undo", "--dry-run"]).await.stdout;
+    let dry_run = scenario
+        .ok(&["adopt", "--inbox=inbox", "--undo", "--dry-run"])
+        .await
+        .stdout;
     assert!(
         dry_run.contains("remove the temporary triggers"),
         "{dry_run}"
     );
-    scenario.ok(&["adopt", "--undo"]).await;
+    scenario.ok(&["adopt", "--inbox=inbox", "--undo"]).await;
     assert_eq!(scenario.admin.schema(&[]).await, before);
 }
 
@@ -556,7 +566,7 @@ async fn inserts_that_are_duplicates_or_still_open_are_not_confirmed_and_no_fail
     let output = adopt(&scenario, &["--watch=2s"]).await.success();
     assert!(output.stderr.contains("have added no row"), "{output:?}");
     consumer.stop().await;
-    scenario.ok(&["adopt", "--undo"]).await;
+    scenario.ok(&["adopt", "--inbox=inbox", "--undo"]).await;
 
     // The first transaction that inserts during the check stays open until the check has ended.
     let lock = "select pg_advisory_xact_lock(1)";
@@ -604,7 +614,10 @@ async fn the_watch_replaces_a_function_that_a_consumer_has_created_under_its_nam
         create function inboxd_watch_text(caller text) returns void language sql as 'select'";
     scenario.admin.execute(trap).await;
     let _program = scenario
-        .inboxd_as("postgres", &["adopt", "--yes", "--watch=10m"])
+        .inboxd_as(
+            "postgres",
+            &["adopt", "--inbox=inbox", "--yes", "--watch=10m"],
+        )
         .start();
     let owner = "select proowner = 'postgres'::regrole from pg_proc where proname ~ 'watch_text'";
     scenario

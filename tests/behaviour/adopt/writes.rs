@@ -129,7 +129,13 @@ async fn compare(table: &str, partition_by: &str, cases: impl IntoIterator<Item 
         writes.push(Write::new(&scenario, case, partition_by == "inbox_day").await);
     }
 
-    let adopt = ["adopt", "--yes", "--partition-by", partition_by];
+    let adopt = [
+        "adopt",
+        "--inbox=inbox",
+        "--yes",
+        "--partition-by",
+        partition_by,
+    ];
     let before = scenario.admin.schema(&[]).await;
     let stops = observe(&scenario, &mut writes, &adopt).await;
     assert_eq!(scenario.admin.schema(&[]).await, before);
@@ -200,9 +206,12 @@ async fn a_star_in_a_function_stops_the_dry_run_if_it_reaches_an_insert_or_the_r
     let setup = format!("{OTHER_OBJECTS}; {ORDINARY}; {functions}");
     scenario.app.execute(&setup).await;
 
-    let dry_run = scenario.inboxd(&["adopt", "--dry-run"]).run().await;
+    let dry_run = scenario
+        .inboxd(&["adopt", "--inbox=inbox", "--dry-run"])
+        .run()
+        .await;
     scenario
-        .ok(&["adopt", "--yes", "--ignore-statements"])
+        .ok(&["adopt", "--inbox=inbox", "--yes", "--ignore-statements"])
         .await;
     for number in 1..=3 {
         for (name, breaks) in [("breaks", true), ("works", false)] {

@@ -65,7 +65,15 @@ async fn a_consumer_with_a_role_of_its_own_keeps_an_adopted_table_while_it_resta
     let health = consumer.health();
     let adopt = async {
         working(&health).await;
-        let arguments = ["adopt", "--yes", "--watch", "0s", "--retention", "7d"];
+        let arguments = [
+            "adopt",
+            "--inbox=inbox",
+            "--yes",
+            "--watch",
+            "0s",
+            "--retention",
+            "7d",
+        ];
         inboxd(&database, &arguments).run().await.success();
         database.wait_for("select from inboxd.consumers").await;
     };

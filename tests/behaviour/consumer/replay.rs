@@ -55,7 +55,13 @@ async fn adopted(table: &str) -> Scenario {
 
 async fn adopt(scenario: &Scenario) {
     scenario
-        .ok(&["adopt", "--yes", "--watch=0s", "--retention=3d"])
+        .ok(&[
+            "adopt",
+            "--inbox=inbox",
+            "--yes",
+            "--watch=0s",
+            "--retention=3d",
+        ])
         .await;
 }
 
@@ -197,7 +203,7 @@ async fn a_key_that_is_widened_between_an_undo_and_a_new_adoption_skips_nothing(
     begin_replay(&inbox, pool).await;
     begin_replay(&inbox, pool).await;
 
-    scenario.ok(&["adopt", "--undo"]).await;
+    scenario.ok(&["adopt", "--inbox=inbox", "--undo"]).await;
     scenario.app.execute(WIDEN_KEY).await;
     scenario.app.execute(ROWS_OF_ANOTHER_SERVICE).await;
     adopt(&scenario).await;

@@ -53,7 +53,7 @@ async fn each_replacement_claims_a_message_once_before_and_after_an_adoption() {
     scenario.app.execute(&fail).await;
     assert_claimed_once(&scenario, upsert, 100).await;
 
-    scenario.ok(&["adopt", "--yes"]).await;
+    scenario.ok(&["adopt", "--inbox=inbox", "--yes"]).await;
     scenario.live_days(2).await;
     let mut session = scenario.app.connect().await;
     for (number, recipe) in (0..).zip(&recipes) {

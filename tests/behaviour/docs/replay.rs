@@ -80,7 +80,7 @@ async fn a_planned_replay_skips_no_message_that_shares_only_a_part_of_its_key() 
     let scenario = Scenario::empty().await;
     let table = "create table inbox (topic text, message_id uuid, primary key (topic, message_id))";
     scenario.app.execute(table).await;
-    scenario.ok(&["adopt", "--yes"]).await;
+    scenario.ok(&["adopt", "--inbox=inbox", "--yes"]).await;
     scenario.skip_days(2);
 
     let other_topic = "insert into inbox select 'refunds', unnest($1::uuid[])";

@@ -310,7 +310,13 @@ async fn the_filter_shrinks_after_a_large_adopted_table_has_expired() {
     let table = "create table inbox (message_id uuid primary key, topic text not null)";
     scenario.app.execute(table).await;
     scenario.app.execute(&insert_many(300_000)).await;
-    let adopt = ["adopt", "--yes", "--retention=4d", "--removal-delay=0s"];
+    let adopt = [
+        "adopt",
+        "--inbox=inbox",
+        "--yes",
+        "--retention=4d",
+        "--removal-delay=0s",
+    ];
     scenario.ok(&adopt).await;
     let adopted = "select tableoid::regclass::text from inbox limit 1";
     let adopted: String = scenario.admin.value(adopted).await;
@@ -649,7 +655,9 @@ async fn a_stored_key_that_is_null_does_not_stop_a_rebuild() {
     let scenario = Scenario::empty().await;
     let table = "create table inbox (message_id uuid unique, topic text)";
     scenario.app.execute(table).await;
-    scenario.ok(&["adopt", "--yes", "--ahead=1"]).await;
+    scenario
+        .ok(&["adopt", "--inbox=inbox", "--yes", "--ahead=1"])
+        .await;
     scenario
         .app
         .execute("insert into inbox default values")

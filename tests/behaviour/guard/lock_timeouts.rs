@@ -67,7 +67,13 @@ async fn each_lock_that_blocks_inserts_is_requested_with_a_timeout_within_the_pr
     let tables = "create table orders (id int primary key);
         create table inbox (message_id uuid primary key, topic text, of int references orders)";
     scenario.app.execute(tables).await;
-    let adopt = ["adopt", "--yes", "--retention=1d", "--removal-delay=0s"];
+    let adopt = [
+        "adopt",
+        "--inbox=inbox",
+        "--yes",
+        "--retention=1d",
+        "--removal-delay=0s",
+    ];
     repeat(&scenario, &adopt).await;
 
     // Adoption and undo do without this trigger, which would use up their time under the lock.
@@ -85,7 +91,7 @@ async fn each_lock_that_blocks_inserts_is_requested_with_a_timeout_within_the_pr
         .admin
         .execute("drop event trigger log_timeout")
         .await;
-    repeat(&scenario, &["adopt", "--undo"]).await;
+    repeat(&scenario, &["adopt", "--inbox=inbox", "--undo"]).await;
 
     let log = scenario.server.log();
     for mut requests in [explicit_locks(&log), blocking_commands(&log)] {

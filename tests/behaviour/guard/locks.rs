@@ -76,7 +76,9 @@ async fn a_rewrite_that_hides_a_closed_partition_raises_40001() {
                 .app
                 .execute(&format!("{partitioned}; {}", insert(1)))
                 .await;
-            scenario.ok(&["adopt", "--yes", "--key=message_id"]).await;
+            scenario
+                .ok(&["adopt", "--inbox=inbox", "--yes", "--key=message_id"])
+                .await;
         } else {
             scenario.ok(&["init"]).await;
             scenario.deliver(1).await.unwrap();

@@ -43,7 +43,13 @@ async fn messages_delivered_three_times_across_midnight_are_processed_once() {
         .await;
     inboxd(
         &database,
-        &["adopt", "--yes", "--ahead=12", "--retention=30d"],
+        &[
+            "adopt",
+            "--inbox=inbox",
+            "--yes",
+            "--ahead=12",
+            "--retention=30d",
+        ],
     )
     .clock(&server.clock)
     .run()

@@ -54,7 +54,13 @@ async fn another_unique_key_does_not_hide_an_invisible_row_from_the_trial_insert
         )
         .await;
     scenario
-        .ok(&["adopt", "--yes", "--key=id", "--accept-differences"])
+        .ok(&[
+            "adopt",
+            "--inbox=inbox",
+            "--yes",
+            "--key=id",
+            "--accept-differences",
+        ])
         .await;
     let old = snapshot(&scenario).await;
     scenario

@@ -132,7 +132,7 @@ async fn only_the_guard_changes_inbox_day() {
     let table = "create table inbox (id int primary key, created_at date default '2027-02-01');
                  insert into inbox values (1)";
     scenario.app.execute(table).await;
-    scenario.ok(&["adopt", "--yes"]).await;
+    scenario.ok(&["adopt", "--inbox=inbox", "--yes"]).await;
     for statement in [
         "update inbox set inbox_day = created_at",
         "update inbox_adopted set inbox_day = created_at",

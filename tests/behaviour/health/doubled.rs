@@ -260,7 +260,13 @@ async fn keys_with_a_null_and_the_rows_of_an_adopted_table_without_a_key_are_not
          insert into inbox values ('{id}', 'first'), ('{id}', 'second')"
     );
     scenario.app.execute(&table).await;
-    let adopt = ["adopt", "--yes", "--watch=0s", "--retention=7d"];
+    let adopt = [
+        "adopt",
+        "--inbox=inbox",
+        "--yes",
+        "--watch=0s",
+        "--retention=7d",
+    ];
     scenario.ok(&adopt).await;
 
     let without_id = "insert into inbox (topic) values ('no id')";

@@ -49,7 +49,9 @@ async fn a_stuck_removal_fails_run_and_status_after_a_week_but_no_deployment() {
             assert!(output.stdout.contains(part), "{part} in {output:?}");
         }
     }
-    scenario.ok(&["adopt", "--yes", "--retention=1d"]).await;
+    scenario
+        .ok(&["adopt", "--inbox=inbox", "--yes", "--retention=1d"])
+        .await;
     let listed = scenario.ok(&["partitions"]).await.stdout;
     assert!(listed.contains(FIRST_PARTITION), "{listed}");
 
@@ -188,4 +190,17 @@ async fn after_a_much_shorter_retention_the_week_begins_with_the_first_failure()
     scenario.ok(&["policy", "--retention=7d"]).await;
     scenario.live_days(3).await;
     assert_eq!(scenario.run().await.failures().len(), 1);
+}
+
+#[tokio::test]
+async fn the_remedy_for_a_removal_that_meets_a_backup_offers_a_run_and_another_schedule() {
+    let scenario = first_partition_due(UUIDV7).await;
+    let lock = "set application_name = pg_dump; lock inbox in access share mode";
+    let dump = scenario.open_transaction(lock).await;
+    let remedy = scenario.run().await.json()["status"]["problems"][0]["remedy"].to_string();
+    assert!(remedy.contains("backup, change schedule.cron"), "{remedy}");
+
+    commit(dump).await;
+    scenario.follow_remedy().await;
+    assert!(!scenario.exists(FIRST_PARTITION).await);
 }

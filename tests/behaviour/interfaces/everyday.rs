@@ -8,6 +8,7 @@ use serde_json::{Value, json};
 use crate::support::{
     Service, eventually,
     scenario::{FIRST_DAY, FIRST_PARTITION, Scenario, UUIDV7, message_id},
+    succeeded,
 };
 
 async fn text(service: &Service, path: &str) -> String {
@@ -83,7 +84,7 @@ async fn the_last_run_is_shown_even_if_it_was_idle_and_only_the_service_knows_th
     assert_eq!(served["next_run_at"], "2027-03-02T03:00:00Z");
     let page = text(&service, "/").await;
     let link = format!(r#"run?id={}">13:0"#, served["last_run"]["id"]);
-    for part in [&link, "nothing to do", "run: Tue 2 Mar 03:00", "0 3 * * *"] {
+    for part in [&link, "finished ·", "run: Tue 2 Mar 03:00", "0 3 * * *"] {
         assert_contains(&page, part);
     }
 
@@ -94,7 +95,7 @@ async fn the_last_run_is_shown_even_if_it_was_idle_and_only_the_service_knows_th
     assert!(status["schedule"].is_null() && status["next_run_at"].is_null());
     let status = scenario.ok(&["status"]).await.stdout;
     assert_contains(&status, "Last maintenance run: Mon 1 Mar 13:0");
-    assert_contains(&status, "(6 hours ago), nothing to do");
+    assert_contains(&status, "(6 hours ago), finished.");
 }
 
 #[tokio::test]
@@ -223,6 +224,12 @@ async fn a_service_whose_restart_would_shorten_the_retention_warns_after_five_mi
     assert_contains(&problem["detail"].to_string(), "from 45 days to 30 days");
     assert_eq!(fresh_status(&scenario, &new).await["problems"], json!([]));
 
+    let remedy = problem["remedy"].as_str().unwrap();
+    assert!(remedy.starts_with("If the stored policy is correct"));
+    succeeded(scenario.shell(remedy.split('`').nth(1).unwrap(), &[]).await);
+    let policies = scenario.ok(&["policy", "--json"]).await.json();
+    assert_eq!(policies[0]["retention"], "30days");
+
     old.signal("HUP");
     eventually("the advice to restart", async || {
         old.log()
@@ -230,4 +237,57 @@ async fn a_service_whose_restart_would_shorten_the_retention_warns_after_five_mi
             .then_some(())
     })
     .await;
+}
+
+#[tokio::test]
+async fn the_output_says_that_a_pause_is_shortened_and_that_a_former_role_can_still_insert() {
+    let scenario = Scenario::empty().await;
+    let roles = "create role mail; create role sms; create role push";
+    scenario.admin.execute(roles).await;
+    scenario
+        .ok(&["init", "--consumer-roles=mail,sms,push"])
+        .await;
+
+    let init = scenario.ok(&["init", "--consumer-roles=mail,sms"]).await;
+    assert_contains(&init.stderr, "includes push. Such a role can still insert");
+    let policy = scenario.ok(&["policy", "--consumer-roles=mail"]).await;
+    assert_contains(&policy.stdout, "includes sms. Such a role can still insert");
+
+    for (length, is_shorter) in [("1d", false), ("20d", false), ("1h", true)] {
+        let text = scenario.ok(&["pause", "--for", length]).await.stdout;
+        assert_eq!(text.contains("shortens an earlier pause"), is_shorter);
+    }
+}
+
+#[tokio::test]
+async fn the_history_of_a_former_inbox_is_shown_with_any_limit() {
+    let scenario = Scenario::inbox().await;
+    scenario.ok(&["unmanage", "--inbox=inbox"]).await;
+    scenario.ok(&["pause", "--for=1h"]).await;
+    scenario.ok(&["resume"]).await;
+    scenario
+        .ok(&["history", "--inbox=inbox", "--limit=2"])
+        .await;
+    let misspelt = scenario.inboxd(&["history", "--inbox=inbx", "--limit=2"]);
+    misspelt.run().await.fails(1, "is not an inbox");
+}
+
+#[tokio::test]
+async fn an_adopted_table_is_listed_as_covering_all_days_up_to_its_last() {
+    let scenario = Scenario::empty().await;
+    let table = "create table mail (id text primary key); insert into mail values ('a')";
+    scenario.app.execute(table).await;
+    scenario.ok(&["adopt", "--yes", "--inbox=mail"]).await;
+    let listed = scenario.ok(&["partitions"]).await.stdout;
+    let row = listed.lines().find(|row| row.contains("today")).unwrap();
+    assert!(row.starts_with("up to 2027-03-02 "), "{listed}");
+}
+
+#[tokio::test]
+async fn the_banner_of_an_idle_inbox_names_its_warning() {
+    let scenario = Scenario::inbox_with(&["--retention=1y"]).await;
+    scenario.ok(&["policy", "--retention=7d"]).await;
+    let page = text(&scenario.serve().await, "/").await;
+    let banner = page.lines().find(|line| line.contains("<h1>1 warning"));
+    assert_contains(banner.unwrap(), "shortened from 365 days 6 hours to 7 days");
 }

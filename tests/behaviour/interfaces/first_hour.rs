@@ -12,7 +12,7 @@ fn nowhere() -> Database {
 #[tokio::test]
 async fn a_guessed_command_line_is_answered_with_the_right_form() {
     for (line, form) in [
-        ("undo", "`inboxd adopt --undo`"),
+        ("undo", "`inboxd adopt --undo --inbox TABLE`"),
         ("adopt events", "`inboxd adopt --inbox events`"),
         ("policy events", "`inboxd policy --inbox events`"),
         ("pause 2h", "`inboxd pause --for 2h`"),
@@ -95,7 +95,7 @@ async fn the_dry_run_of_adopt_states_the_actual_key_and_lock_timeout() {
     let tables = "create table topics (name text unique);
         create table inbox (topic text references topics (name), id uuid, unique (topic, id))";
     scenario.app.execute(tables).await;
-    let program = scenario.inboxd(&["adopt", "--dry-run"]);
+    let program = scenario.inboxd(&["adopt", "--inbox=inbox", "--dry-run"]);
     let output = program.config("schedule.lock_timeout = '3s'").run().await;
     let text = output.success().stdout;
     let first_line = text.lines().next().unwrap();
@@ -180,9 +180,12 @@ async fn a_status_for_the_wrong_table_or_role_names_the_right_one() {
 #[tokio::test]
 async fn init_points_to_adopt_after_the_only_inbox_was_unmanaged() {
     let scenario = Scenario::inbox().await;
-    scenario.ok(&["unmanage"]).await;
+    scenario.ok(&["unmanage", "--inbox=inbox"]).await;
     let text = scenario.ok(&["init"]).await.stdout;
-    assert!(text.contains("`inboxd adopt --dry-run`"), "{text}");
+    assert!(
+        text.contains("`inboxd adopt --inbox TABLE --dry-run`"),
+        "{text}"
+    );
     assert!(!text.contains("`inboxd init`"), "{text}");
-    scenario.follow_remedy().await;
+    scenario.ok(&["adopt", "--inbox=inbox", "--dry-run"]).await;
 }

@@ -28,12 +28,12 @@ const ARGUMENTS: [&str; 22] = [
     "policy --retention _",
     "plan --partition-by _",
     "plan --consumer-roles _",
-    "adopt --dry-run --lock-timeout _",
+    "adopt --inbox inbox --dry-run --lock-timeout _",
     "acknowledge _",
     "hold 2027-03-01 --reason _",
     "message 1 --forget --reason _",
     "plan --partition-schema _",
-    "adopt --dry-run --key _",
+    "adopt --inbox inbox --dry-run --key _",
 ];
 
 const VARIABLES: &str = "DATABASE_URL INBOXD_CONFIG INBOXD_LOG INBOXD_TABLE INBOXD_RETENTION \

@@ -1,5 +1,6 @@
 //! The command line, the configuration, the HTTP API and the web UI.
 
+mod choosing;
 mod cli;
 mod everyday;
 mod first_hour;

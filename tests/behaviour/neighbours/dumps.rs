@@ -94,7 +94,7 @@ async fn a_key_with_an_enum_is_recognised_after_a_restore() {
         )
         .await;
     scenario.app.execute(claim).await;
-    scenario.ok(&["adopt", "--yes"]).await;
+    scenario.ok(&["adopt", "--inbox=inbox", "--yes"]).await;
     scenario.live_days(2).await;
     scenario
         .app

@@ -96,9 +96,12 @@ async fn the_service_warns_about_a_new_foreign_key_and_an_adoption_refuses_it() 
         assert_eq!(status["problems"][0]["title"], REFERENCED);
         drop(service);
 
-        scenario.ok(&["unmanage"]).await;
+        scenario.ok(&["unmanage", "--inbox=inbox"]).await;
         for flag in ["--dry-run", "--yes"] {
-            let adoption = scenario.inboxd(&["adopt", flag]).run().await;
+            let adoption = scenario
+                .inboxd(&["adopt", "--inbox=inbox", flag])
+                .run()
+                .await;
             adoption.fails(1, "the foreign key mine of public.orders references");
         }
     }
@@ -115,8 +118,11 @@ async fn a_foreign_key_to_one_partition_is_reported_and_keeps_only_that_one() {
     assert!(scenario.is_attached(FIRST_PARTITION).await);
     assert_eq!(scenario.problems().await, [REFERENCED]);
 
-    scenario.ok(&["unmanage"]).await;
-    let dry_run = scenario.inboxd(&["adopt", "--dry-run"]).run().await;
+    scenario.ok(&["unmanage", "--inbox=inbox"]).await;
+    let dry_run = scenario
+        .inboxd(&["adopt", "--inbox=inbox", "--dry-run"])
+        .run()
+        .await;
     dry_run.fails(1, "of public.orders references");
 }
 
@@ -129,7 +135,13 @@ async fn a_foreign_key_to_a_partition_of_the_adopted_table_is_reported() {
         insert into inbox values (gen_random_uuid())";
     scenario.app.execute(table).await;
     scenario
-        .ok(&["adopt", "--yes", "--watch=0s", "--retention=2d"])
+        .ok(&[
+            "adopt",
+            "--inbox=inbox",
+            "--yes",
+            "--watch=0s",
+            "--retention=2d",
+        ])
         .await;
     assert_eq!(scenario.problems().await, [""; 0]);
 

@@ -37,7 +37,7 @@ async fn no_partition_shows_the_rows_that_a_policy_hides() {
             scenario.app.execute(TENANTS).await;
         }
         scenario
-            .ok(&["adopt", "--yes", "--key=id", "--ahead=1"])
+            .ok(&["adopt", "--inbox=inbox", "--yes", "--key=id", "--ahead=1"])
             .await;
         if is_set_later {
             scenario.app.execute(TENANTS).await;
@@ -87,7 +87,9 @@ async fn a_published_inbox_gets_the_full_identity_unless_that_would_refuse_its_u
         }
         let table = format!("create table inbox (message_id uuid not null, topic text, {rest}");
         scenario.app.execute(&table).await;
-        scenario.ok(&["adopt", "--yes", "--retention=2d"]).await;
+        scenario
+            .ok(&["adopt", "--inbox=inbox", "--yes", "--retention=2d"])
+            .await;
         scenario.deliver(1).await.unwrap();
         let publish = format!(
             "create publication feed for table inbox {columns} with (publish_via_partition_root)"
@@ -107,7 +109,9 @@ async fn a_published_inbox_gets_the_full_identity_unless_that_would_refuse_its_u
             "{status}"
         );
         if rest != by_id {
-            scenario.ok(&["adopt", "--undo", "--accept-moves"]).await;
+            scenario
+                .ok(&["adopt", "--inbox=inbox", "--undo", "--accept-moves"])
+                .await;
             assert_eq!(scenario.app.value::<String>(parent).await, "d");
             scenario
                 .wait_for("select from pg_publication_tables where tablename = 'inbox'")
@@ -156,7 +160,9 @@ async fn a_new_partition_has_the_storage_parameters_of_the_newest_one() {
     let table = "create table inbox (id text primary key)
                  with (fillfactor = 70, toast.autovacuum_enabled = off)";
     scenario.app.execute(table).await;
-    scenario.ok(&["adopt", "--yes", "--ahead=2"]).await;
+    scenario
+        .ok(&["adopt", "--inbox=inbox", "--yes", "--ahead=2"])
+        .await;
     scenario
         .app
         .execute("alter table inbox_2027_03_03 set (parallel_workers = 3)")

@@ -313,13 +313,15 @@ async fn a_subscriber_follows_a_table_through_its_adoption_and_the_undo() {
 
     let traffic = Traffic::start(&publisher.app, usual_claim, 10).await;
     publisher
-        .ok(&["adopt", "--yes", "--subscribers-ready"])
+        .ok(&["adopt", "--inbox=inbox", "--yes", "--subscribers-ready"])
         .await;
     for _ in 0..3 {
         publisher.live_days(1).await;
         traffic.flow().await;
     }
-    publisher.ok(&["adopt", "--undo", "--accept-moves"]).await;
+    publisher
+        .ok(&["adopt", "--inbox=inbox", "--undo", "--accept-moves"])
+        .await;
     traffic.assert_processed_once(&publisher.app).await;
     let rows = "select count(*) from inbox";
     let expected: i64 = publisher.app.value(rows).await;

@@ -173,7 +173,10 @@ async fn pg_upgrade_to_postgresql_18_keeps_every_message_and_the_undo() {
         }
         assert_restored(&subject, "pg_upgrade").await;
         if subject.is_inbox {
-            subject.inboxd(&["adopt", "--undo"]).await.success();
+            subject
+                .inboxd(&["adopt", "--inbox=inbox", "--undo"])
+                .await
+                .success();
             assert!(subject.admin.is_inbox_ordinary().await);
         }
     }

@@ -93,7 +93,7 @@ async fn every_object_belongs_to_the_owner_whoever_has_run_the_command() {
         "create table inbox (message_id uuid primary key, topic text, processed_at timestamptz)";
     scenario.app.execute(table).await;
     for (role, command) in [
-        ("postgres", "adopt --yes"),
+        ("postgres", "adopt --inbox inbox --yes"),
         ("postgres", "init --inbox a"),
         ("dba", "init --inbox b"),
         ("dba", "run"),

@@ -105,6 +105,42 @@ async fn a_standby_that_is_never_idle_ends_in_a_warning_and_then_in_the_removal(
     assert!(standby.has_cancelled_a_query());
 }
 
+/// Each postponed run waits 30 seconds, so CI has only two. `EVERY_DAY=1` has one on each day.
+#[tokio::test]
+#[ignore = "slow"]
+async fn a_blocked_removal_is_failing_after_a_week_although_the_standby_is_busy_at_times() {
+    let scenario = first_partition_due_tomorrow().await;
+    let standby = Standby::of(&scenario.server, &scenario.admin, None).await;
+    let forgotten = scenario.open_transaction("select from inbox").await;
+    let status_after_run = async || {
+        let run = scenario.inboxd(&["run", "--json"]).run().await;
+        run.json()["status"]["status"].take()
+    };
+
+    let step = if std::env::var_os("EVERY_DAY").is_some() {
+        1
+    } else {
+        7
+    };
+    scenario.skip_days(1);
+    for day in (0..=7).step_by(step) {
+        let expected = if day < 7 { "warning" } else { "failing" };
+        assert_eq!(status_after_run().await, expected, "day {day}");
+
+        standby.catch_up(&scenario.admin).await;
+        let report = standby.open_report("select from orders").await;
+        assert_eq!(status_after_run().await, expected, "day {day}, postponed");
+        let postponed = "select count(postponed_since) from inboxd.inboxes";
+        assert_eq!(scenario.admin.value::<i64>(postponed).await, 1);
+        commit(report).await;
+        scenario.skip_days(step as i64);
+    }
+
+    commit(forgotten).await;
+    assert_eq!(status_after_run().await, "healthy");
+    assert!(!scenario.exists(FIRST_PARTITION).await);
+}
+
 #[tokio::test]
 async fn the_dry_runs_of_adoption_and_undo_say_that_they_do_not_wait_for_a_standby() {
     let scenario = Scenario::inbox().await;

@@ -17,7 +17,10 @@ async fn the_dry_run_finds_the_rows_of_a_day_and_says_whether_inboxd_is_needed()
         select n, null, now() - n * interval '1 day' / 100 from generate_series(1, 3000) as n;
         analyze inbox";
     scenario.app.execute(table).await;
-    let small = scenario.ok(&["adopt", "--dry-run"]).await.stdout;
+    let small = scenario
+        .ok(&["adopt", "--inbox=inbox", "--dry-run"])
+        .await
+        .stdout;
     for text in [
         "you do not need inboxd",
         "3000 rows. It receives an estimated 100 rows a day",
@@ -27,7 +30,10 @@ async fn the_dry_run_finds_the_rows_of_a_day_and_says_whether_inboxd_is_needed()
 
     let grow = "update pg_class set reltuples = 75e6 where relname = 'inbox'";
     scenario.admin.execute(grow).await;
-    let large = scenario.ok(&["adopt", "--dry-run"]).await.stdout;
+    let large = scenario
+        .ok(&["adopt", "--inbox=inbox", "--dry-run"])
+        .await
+        .stdout;
     for text in ["Recommendation: use inboxd", "2.5 million rows a day"] {
         assert!(large.contains(text), "{large}");
     }
@@ -50,7 +56,7 @@ async fn the_dry_run_compares_the_memory_that_an_inbox_needs_with_shared_buffers
     ] {
         let grow = format!("update pg_class set reltuples = {rows} where relname = 'inbox'");
         scenario.admin.execute(&grow).await;
-        let dry_run = ["adopt", "--retention", "7d", "--dry-run"];
+        let dry_run = ["adopt", "--inbox=inbox", "--retention", "7d", "--dry-run"];
         let output = scenario.ok(&dry_run).await.stdout;
         for text in [needed, "The server has 209.7 MB", answer] {
             assert!(output.contains(text), "{output}");
@@ -68,7 +74,7 @@ async fn the_dry_run_finds_the_rate_of_a_table_that_holds_only_a_few_hours() {
         analyze inbox;
         update pg_class set reltuples = 5e5 where relname = 'inbox'";
     scenario.admin.execute(table).await;
-    let dry_run = scenario.inboxd_as("postgres", &["adopt", "--dry-run"]);
+    let dry_run = scenario.inboxd_as("postgres", &["adopt", "--inbox=inbox", "--dry-run"]);
     let output = dry_run.run().await.success().stdout;
     for text in [
         "Recommendation: use inboxd",

@@ -93,7 +93,7 @@ async fn a_hold_travels_with_its_table() {
         assert_eq!(scenario.problems().await, [""; 0], "{change}");
     }
     scenario
-        .inboxd(&["unmanage"])
+        .inboxd(&["unmanage", "--inbox=inbox"])
         .run()
         .await
         .fails(1, "evidence has a retention hold");
@@ -105,7 +105,7 @@ async fn an_adopted_table_stays_while_any_of_its_days_is_held() {
     let table =
         "create table inbox (message_id uuid primary key, topic text, processed_at timestamptz)";
     scenario.app.execute(table).await;
-    scenario.ok(&["adopt", "--yes"]).await;
+    scenario.ok(&["adopt", "--inbox=inbox", "--yes"]).await;
     for day in ["2027-02-10", "2027-02-11"] {
         let text = scenario.ok(&["hold", day]).await.stdout;
         assert!(text.contains("that whole table is kept"), "{text}");

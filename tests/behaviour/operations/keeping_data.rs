@@ -234,7 +234,9 @@ async fn a_variable_that_overrides_the_retention_of_an_adoption_is_a_warning_unt
     let table = "create table inbox (message_id uuid primary key);
                  insert into inbox values (gen_random_uuid())";
     scenario.app.execute(table).await;
-    scenario.ok(&["adopt", "--yes", "--retention=90d"]).await;
+    scenario
+        .ok(&["adopt", "--inbox=inbox", "--yes", "--retention=90d"])
+        .await;
     let run = scenario.inboxd(&["run"]).env("INBOXD_RETENTION", "2d");
     run.run().await.success();
 

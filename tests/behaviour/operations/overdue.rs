@@ -100,15 +100,23 @@ async fn a_partition_that_a_wrong_clock_has_closed_is_reported_until_an_operator
 #[tokio::test]
 async fn the_grace_period_of_partitions_that_had_expired_begins_with_their_adoption() {
     let scenario = Scenario::inbox_with(&["--partition-by=message_id", "--retention=14d"]).await;
-    scenario.ok(&["unmanage"]).await;
+    scenario.ok(&["unmanage", "--inbox=inbox"]).await;
     let dry_run = scenario
-        .ok(&["adopt", "--retention=7d", "--dry-run", "--json"])
+        .ok(&[
+            "adopt",
+            "--inbox=inbox",
+            "--retention=7d",
+            "--dry-run",
+            "--json",
+        ])
         .await;
     for expected in ["due on Tue 2 Mar", "7 existing partitions"] {
         assert!(dry_run.stdout.contains(expected), "{dry_run:?}");
     }
 
-    scenario.ok(&["adopt", "--retention=7d", "--yes"]).await;
+    scenario
+        .ok(&["adopt", "--inbox=inbox", "--retention=7d", "--yes"])
+        .await;
     assert_eq!(scenario.problems().await, [""; 0]);
     scenario.skip_days(5);
     let problems = scenario.problems().await.join(", ");

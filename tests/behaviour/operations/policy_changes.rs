@@ -26,7 +26,8 @@ async fn with_several_inboxes_a_change_needs_a_name_or_all() {
     scenario.ok(&["init", "--inbox=mail"]).await;
 
     let unnamed = scenario.inboxd(&["policy", "--retention=30d"]).run().await;
-    unnamed.fails(1, "add --all, or add --inbox with one of");
+    unnamed.fails(1, "--inbox: public.inbox, public.mail");
+    unnamed.fails(1, "add --all");
     assert_eq!(retentions(&scenario).await, ["7days", "7days"]);
 
     let arguments = ["policy", "--inbox=mail", "--retention=30d"];

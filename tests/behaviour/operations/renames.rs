@@ -232,6 +232,6 @@ async fn the_history_knows_a_former_inbox_and_rejects_a_misspelt_one() {
     let history = async |name| scenario.inboxd(&["history", "--inbox", name]).run().await;
     history("inbx").await.fails(1, "inbx is not an inbox");
 
-    scenario.ok(&["unmanage"]).await;
+    scenario.ok(&["unmanage", "--inbox=inbox"]).await;
     assert!(history("inbox").await.success().stdout.contains("init"));
 }

@@ -205,7 +205,7 @@ async fn an_unfinished_undo_stays_pinned_through_the_upgrade_and_can_be_complete
         create event trigger refuse on ddl_command_start when tag in ('drop table')
             execute function refuse()";
     scenario.admin.execute(refuse).await;
-    let undo = ["adopt", "--undo", "--yes"];
+    let undo = ["adopt", "--inbox=inbox", "--undo", "--yes"];
     scenario.inboxd(&undo).run().await.fails(1, "no drop");
     scenario.admin.execute("drop event trigger refuse").await;
 

@@ -49,7 +49,7 @@ async fn new_partitions_continue_the_bounds_of_other_tools_without_a_gap_or_an_o
         );
         scenario.app.execute(&create).await;
     }
-    scenario.ok(&["adopt", "--yes"]).await;
+    scenario.ok(&["adopt", "--inbox=inbox", "--yes"]).await;
     scenario
         .app
         .execute("alter table inbox detach partition theirs_3")
@@ -76,7 +76,10 @@ async fn the_dry_run_refuses_a_last_partition_that_never_ends() {
              create table rest partition of inbox for values from (minvalue) to ({end})"
         );
         scenario.app.execute(&create).await;
-        let dry_run = scenario.inboxd(&["adopt", "--dry-run"]).run().await;
+        let dry_run = scenario
+            .inboxd(&["adopt", "--inbox=inbox", "--dry-run"])
+            .run()
+            .await;
         dry_run.fails(1, "public.rest has no upper bound");
     }
 }
@@ -89,7 +92,13 @@ async fn the_loss_of_all_partitions_and_their_records_is_reported_until_it_is_ac
         let scenario = Scenario::empty().await;
         scenario.app.execute(TABLE).await;
         scenario
-            .ok(&["adopt", "--yes", "--retention=2d", "--ahead=1"])
+            .ok(&[
+                "adopt",
+                "--inbox=inbox",
+                "--yes",
+                "--retention=2d",
+                "--ahead=1",
+            ])
             .await;
         assert_eq!(scenario.problems().await, [""; 0]);
         assert_eq!(scenario.deliver(1).await, Ok(1));
@@ -249,7 +258,7 @@ async fn an_adopted_empty_table_rejects_old_ids_at_once_as_init_says_of_a_new_in
     let table = "create unlogged table inbox (message_id uuid primary key, topic text)";
     scenario.app.execute(table).await;
     scenario
-        .ok(&[&["adopt", "--yes"], &flags[..]].concat())
+        .ok(&[&["adopt", "--inbox=inbox", "--yes"], &flags[..]].concat())
         .await;
     let init = [&["init", "--inbox=new"], &flags[..]].concat();
     let text = scenario.ok(&init).await.stdout;
@@ -268,7 +277,10 @@ async fn an_adopted_empty_table_rejects_old_ids_at_once_as_init_says_of_a_new_in
 #[tokio::test]
 async fn the_way_back_leads_to_an_ordinary_table_that_can_be_adopted_in_the_other_mode() {
     let scenario = Scenario::inbox_with(&[UUIDV7, "--retention=1d", "--ahead=1"]).await;
-    let undo = scenario.inboxd(&["adopt", "--undo", "--yes"]).run().await;
+    let undo = scenario
+        .inboxd(&["adopt", "--inbox=inbox", "--undo", "--yes"])
+        .run()
+        .await;
     undo.fails(1, "The way back");
 
     let warning = follow_recipe(&scenario, "The way back", 0).await;
@@ -279,7 +291,7 @@ async fn the_way_back_leads_to_an_ordinary_table_that_can_be_adopted_in_the_othe
     let before = scenario.app.schema(&[]).await;
     for flag in ["--dry-run", "--yes"] {
         scenario
-            .inboxd(&["adopt", GUARDED, flag])
+            .inboxd(&["adopt", "--inbox=inbox", GUARDED, flag])
             .run()
             .await
             .fails(1, "The way back");
@@ -292,9 +304,17 @@ async fn the_way_back_leads_to_an_ordinary_table_that_can_be_adopted_in_the_othe
         assert_eq!(attempt(&scenario.app, &insert_id(id)).await, Ok(rows));
     }
 
-    scenario.ok(&["adopt", GUARDED, "--yes"]).await;
+    scenario
+        .ok(&["adopt", "--inbox=inbox", GUARDED, "--yes"])
+        .await;
     assert_eq!(scenario.deliver(1).await, Ok(0));
-    assert!(!scenario.ok(&["unmanage"]).await.stdout.contains("WARNING"));
+    assert!(
+        !scenario
+            .ok(&["unmanage", "--inbox=inbox"])
+            .await
+            .stdout
+            .contains("WARNING")
+    );
 }
 
 #[tokio::test]
@@ -303,7 +323,13 @@ async fn the_adoption_of_a_table_with_uuid_ranges_in_the_other_mode_leaves_nothi
     let scenario = Scenario::empty().await;
     let partition = "create table inbox_2027_03_02 partition of inbox default";
     scenario.app.execute(&format!("{TABLE}; {partition}")).await;
-    let clash = ["adopt", GUARDED, "--dry-run", "--partition-schema=public"];
+    let clash = [
+        "adopt",
+        "--inbox=inbox",
+        GUARDED,
+        "--dry-run",
+        "--partition-schema=public",
+    ];
     scenario
         .inboxd(&clash)
         .run()
@@ -313,12 +339,14 @@ async fn the_adoption_of_a_table_with_uuid_ranges_in_the_other_mode_leaves_nothi
     scenario.admin.execute(&refuse_sql("create trigger")).await;
     let before = scenario.app.schema(&["--table=inbox"]).await;
     scenario
-        .inboxd(&["adopt", GUARDED, "--yes"])
+        .inboxd(&["adopt", "--inbox=inbox", GUARDED, "--yes"])
         .run()
         .await
         .fails(1, "no DDL today");
     assert_ne!(scenario.app.schema(&["--table=inbox"]).await, before);
-    scenario.ok(&["adopt", "--undo", "--yes"]).await;
+    scenario
+        .ok(&["adopt", "--inbox=inbox", "--undo", "--yes"])
+        .await;
     assert_eq!(scenario.app.schema(&["--table=inbox"]).await, before);
 }
 
@@ -328,10 +356,10 @@ async fn a_default_partition_with_rows_is_refused_before_the_adoption() {
     let scenario = Scenario::empty().await;
     let partition = "create table rest partition of inbox default";
     scenario.app.execute(&format!("{TABLE}; {partition}")).await;
-    scenario.ok(&["adopt", "--dry-run"]).await;
+    scenario.ok(&["adopt", "--inbox=inbox", "--dry-run"]).await;
     assert_eq!(scenario.deliver(1).await, Ok(1));
     scenario
-        .inboxd(&["adopt", "--dry-run"])
+        .inboxd(&["adopt", "--inbox=inbox", "--dry-run"])
         .run()
         .await
         .fails(1, "public.rest has rows");

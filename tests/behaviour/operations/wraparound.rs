@@ -88,7 +88,10 @@ async fn the_dry_run_advises_from_the_transactions_since_the_last_checkpoint() {
         scenario.admin.execute("checkpoint").await;
         use_transactions(&scenario, transactions).await;
         scenario.server.clock.step(TimeDelta::minutes(2));
-        let report = scenario.ok(&["adopt", "--dry-run"]).await.stdout;
+        let report = scenario
+            .ok(&["adopt", "--inbox=inbox", "--dry-run"])
+            .await
+            .stdout;
         assert_eq!(
             report.contains("autovacuum_freeze_max_age"),
             is_advised,

@@ -72,7 +72,13 @@ async fn rows_that_are_attached_beneath_an_adopted_partitioned_table_are_detecte
         create table inbox_recent partition of inbox for values from ('2027-01-01') to (maxvalue)";
     scenario.app.execute(table).await;
     assert_eq!(scenario.deliver(3).await, Ok(1));
-    let adopt = ["adopt", "--yes", "--watch=0s", "--retention=7d"];
+    let adopt = [
+        "adopt",
+        "--inbox=inbox",
+        "--yes",
+        "--watch=0s",
+        "--retention=7d",
+    ];
     scenario.ok(&adopt).await;
     scenario.live_days(3).await;
 

@@ -163,7 +163,9 @@ async fn an_adopted_table_comes_back_after_it_was_detached_without_its_marker() 
     let table = "create table inbox (message_id uuid primary key, topic text)";
     scenario.app.execute(table).await;
     assert_eq!(scenario.deliver(1).await, Ok(1));
-    scenario.ok(&["adopt", "--yes", "--retention=7d"]).await;
+    scenario
+        .ok(&["adopt", "--inbox=inbox", "--yes", "--retention=7d"])
+        .await;
     assert_returns_by_its_remedy(&scenario, "inbox_adopted", true).await;
 }
 

@@ -21,6 +21,7 @@ async fn adopted(table: &str) -> Scenario {
     scenario
         .ok(&[
             "adopt",
+            "--inbox=inbox",
             "--yes",
             "--partition-by=message_id",
             "--retention=3d",
@@ -67,11 +68,13 @@ async fn a_key_is_never_narrowed() {
     let scenario = Scenario::empty().await;
     scenario.app.execute(&on_day).await;
     let narrow = scenario
-        .inboxd(&["adopt", "--yes", "--key=message_id"])
+        .inboxd(&["adopt", "--inbox=inbox", "--yes", "--key=message_id"])
         .run()
         .await;
     narrow.fails(1, "message key of public.inbox is (consumer, message_id)");
-    scenario.ok(&["adopt", "--yes", "--retention=3d"]).await;
+    scenario
+        .ok(&["adopt", "--inbox=inbox", "--yes", "--retention=3d"])
+        .await;
     for consumer in ["billing", "mail"] {
         let claim = claim(consumer).replace("(consumer, message_id)", "");
         assert_eq!(attempt(&scenario.app, &claim).await, Ok(1));

@@ -15,8 +15,11 @@ try {
   const unanswered = await open({});
   await unanswered.route('**/*', () => {});
 
+  const loggedOut = await open({});
+  await loggedOut.route('**/*', (route) => route.fulfill({ status: 401, body: 'Sign in' }));
+
   const page = await open({});
-  await press(page, '#run', 'had nothing to do');
+  await press(page, '#run', 'without any steps');
   const failedRun = { id: 7, state: 'failed', steps: [], error: { message: 'the disk is full' } };
   await page.route('**/v1/runs/*', (route) => route.fulfill({ json: failedRun }), { times: 1 });
   await press(page, '#run', 'Maintenance run 7 failed: the disk is full');
@@ -61,6 +64,7 @@ try {
   await inspect(page, 'run');
 
   await unanswered.waitForSelector('#message:has-text("is not responding")');
+  await loggedOut.waitForSelector('#message:has-text("reload the page")');
 } finally {
   await browser.close();
 }

@@ -2,8 +2,8 @@
 
 use super::*;
 
-const UNDO: &[&str] = &["adopt", "--undo"];
-const CANCEL: &[&str] = &["adopt", "--undo", "--cancel"];
+const UNDO: &[&str] = &["adopt", "--inbox=inbox", "--undo"];
+const CANCEL: &[&str] = &["adopt", "--inbox=inbox", "--undo", "--cancel"];
 
 /// The errors that other faults cause: a refusal, a view of a partition, and a missing partition.
 const EXCUSES: [&str; 3] = [
@@ -33,7 +33,7 @@ impl World {
             let grant = "grant create on schema inboxd_partitions to inboxd";
             self.admin.execute(grant).await;
             let retention = format!("--retention={}d", self.retention_days);
-            let adopt = ["adopt", "--yes", &retention];
+            let adopt = ["adopt", "--inbox=inbox", "--yes", &retention];
             self.kill_after(Duration::from_millis(delay / 4), &adopt)
                 .await;
             self.program(&adopt).run().await.success();

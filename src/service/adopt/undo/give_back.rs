@@ -4,12 +4,13 @@
 use std::time::Duration;
 
 use super::{
-    Undo, carry_over, commands,
+    Undo, carry_over,
     description::{Description, Difference},
     expected::Expected,
 };
 use crate::service::{
     adopt::{
+        again::adopt_again,
         facts::Source,
         step::{AdoptionStep, BUSY_HINT, LOCK_RETRIES},
     },
@@ -66,7 +67,7 @@ impl<'a> GiveBack<'a> {
         let comparison = Comparison::prepare(session).await?;
 
         let keep_while = keep_while::function_name(&self.inbox.object_names(), &self.inbox.stored);
-        let adopt_again = commands::adopt_again(self.undo, self.inbox);
+        let adopt_again = adopt_again(&self.undo.context.database, self.inbox);
         let before = vec![
             // From here on, the transaction's first lock keeps migrations out.
             comparison.require_unchanged_sql(parent, &expected.inbox),
@@ -151,8 +152,11 @@ impl Comparison {
         })
     }
 
-    /// Returns a statement that fails if the inbox has changed, so that the step is retried. It
-    /// also makes the server plan the query before any insert waits.
+    /// Returns a statement that fails if a migration has changed the inbox since the step was
+    /// planned, so that the step is retried.
+    ///
+    /// It runs before the exclusive lock is taken, and uses the same prepared query as
+    /// [`Self::require_result_sql`]. Inserts therefore do not wait while that query is planned.
     fn require_unchanged_sql(&self, inbox: &Parent, expected: &Description) -> Sql {
         self.compare_or_raise_sql(inbox.oid, expected, sql!("serialization_failure"))
     }

@@ -32,6 +32,7 @@ use self::{
     pin::{Pin, Target},
 };
 use super::{
+    again::adopt_again,
     facts::Source,
     report::Report,
     standby,
@@ -116,7 +117,7 @@ impl Undo {
         report.notes.push(format!(
             "The undo deletes the inbox's policy, which includes its retention period. To adopt \
              the table again, run {}.",
-            commands::adopt_again(self, &inbox)
+            adopt_again(&self.context.database, &inbox)
         ));
         Ok(report)
     }
@@ -222,7 +223,7 @@ impl Undo {
         Ok(Undone {
             has_changed: true,
             differences: differences.iter().map(ToString::to_string).collect(),
-            adopt_again: Some(commands::adopt_again(self, &inbox).line()),
+            adopt_again: Some(adopt_again(&self.context.database, &inbox).line()),
         })
     }
 

@@ -36,7 +36,10 @@ pub(super) fn check_can_be_undone(table: &Parent, source: &Source) -> Option<Fin
         )),
         Some(PartitionBy::InboxDay) if !table.is_managed() => Some(Finding::refusal(
             "inboxd does not manage this table",
-            "Run `inboxd adopt` for this table first",
+            format!(
+                "Run `inboxd adopt {}` first",
+                format::inbox_flag(&table.name)
+            ),
         )),
         Some(_) | None => refusals::check_owner(table),
     }
@@ -253,7 +256,10 @@ fn check_partition_can_be_dropped(partition: &Partition) -> Option<Finding> {
         // not.
         _ if partition.is_held() => Some(finding(
             "has a retention hold",
-            "Release the hold with `inboxd release`",
+            &format!(
+                "Release the hold with `inboxd release {}`",
+                format::shell_word(&partition.name.to_string())
+            ),
         )),
         _ if partition.is_removing() => None,
         Stage::Detaching(_) | Stage::Detached(_) => Some(finding(

@@ -163,6 +163,13 @@ pub(super) fn select_sql(inbox: Option<&QualifiedName>, before: Option<i64>, lim
     )
 }
 
+pub(super) fn select_exists_sql(inbox: &QualifiedName) -> Sql {
+    sql!(
+        "select exists (select from inboxd.events where {inbox} = any (inboxes))",
+        inbox = inbox.to_string()
+    )
+}
+
 /// Deletes old events.
 pub(crate) fn prune_sql() -> Sql {
     sql!(

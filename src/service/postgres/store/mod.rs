@@ -60,7 +60,7 @@ pub(crate) fn unless_disk_is_full_sql(record: Sql) -> Sql {
 fn not_initialized(message: &str) -> Error {
     Error::new(ErrorKind::NotInitialized, message).with_hint(
         "Run `inboxd init` on this database. To convert an existing table into an inbox, begin \
-         with `inboxd adopt --dry-run`",
+         with `inboxd adopt --inbox TABLE --dry-run`",
     )
 }
 
@@ -209,6 +209,11 @@ impl<'a> Store<'a> {
     /// The server's rate of transactions, or `None` if no run is old enough to measure it.
     pub(crate) async fn wraparound(&mut self) -> Result<Option<Wraparound>> {
         self.read_optional(runs::select_wraparound_sql()).await
+    }
+
+    /// Whether any event in the history names this inbox.
+    pub(crate) async fn has_events_of(&mut self, inbox: &QualifiedName) -> Result<bool> {
+        self.read_value(events::select_exists_sql(inbox)).await
     }
 
     /// The health status that was last posted to a webhook.

@@ -72,7 +72,8 @@ impl RunRecord {
         if self.error.is_some() {
             "failed".into()
         } else if self.steps.is_empty() {
-            "nothing to do".into()
+            // Work may have been due all the same: during a pause, or if another replica did it.
+            "finished".into()
         } else if done == self.steps.len() {
             format!("{all} done")
         } else {

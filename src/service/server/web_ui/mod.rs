@@ -194,6 +194,12 @@ impl OverviewPage<'_> {
             format!("Failing inboxes: {affected} of {all}.")
         } else if all == 0 {
             "No inbox was found in this database.".into()
+        } else if let Some(problem) = snapshot.problems.first() {
+            // Below a headline such as "1 warning", any other sentence would be read as its cause.
+            match snapshot.problems.len() - 1 {
+                0 => problem.title.clone(),
+                others => format!("{} (and {others} more below)", problem.title),
+            }
         } else {
             traffic_summary(&snapshot.inboxes)
         }

@@ -11,7 +11,9 @@ const TIMEOUT_MS = 10000;
 const RESULT_MS = 15000;
 const RUN_POLL_MS = 500;
 const HOUR_MS = 3600_000;
-const NO_ANSWER = 'inboxd is not responding. This page shows the last known state.';
+const NO_ANSWER =
+  'inboxd is not responding. This page shows the last known state. ' +
+  'If your login at a proxy has expired, reload the page.';
 
 const byId = (id) => document.getElementById(id);
 const message = byId('message');
@@ -118,7 +120,7 @@ async function outcomeOfRun(location) {
     const failed = steps.filter((step) => step.outcome.failed).length;
     if (error) return `Maintenance run ${id} failed: ${error.message}`;
     if (steps.length) return `Maintenance run ${id}. Steps done: ${done}, failed: ${failed}.`;
-    if (state !== 'running') return `Maintenance run ${id} had nothing to do.`;
+    if (state !== 'running') return `Maintenance run ${id} has finished without any steps.`;
 
     await new Promise((resolve) => setTimeout(resolve, RUN_POLL_MS));
   }

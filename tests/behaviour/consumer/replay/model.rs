@@ -156,7 +156,9 @@ impl World {
     }
 
     async fn undo_and_adopt(&mut self) {
-        self.scenario.ok(&["adopt", "--undo"]).await;
+        self.scenario
+            .ok(&["adopt", "--inbox=inbox", "--undo"])
+            .await;
         if self.random.bool() {
             self.deliver().await;
         }

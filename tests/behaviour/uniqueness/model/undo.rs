@@ -13,7 +13,9 @@ impl World<'_> {
             .values_mut()
             .for_each(|at| *at = now.min(*at));
         let before = self.remembered().await;
-        let undo = inboxd(&app, &["adopt", "--undo"]).clock(clock).run();
+        let undo = inboxd(&app, &["adopt", "--inbox=inbox", "--undo"])
+            .clock(clock)
+            .run();
         if let Ok(output) = tokio::time::timeout(time_limit, undo).await {
             let is_refused = output.stderr.contains("after these changes")
                 || self.partition_removed
@@ -28,7 +30,10 @@ impl World<'_> {
         if self.database.is_inbox_ordinary().await {
             let ids = Vec::from_iter(before.into_iter().take(20).chain([Uuid::new_v4()]));
             self.deliver(Style::Skip, &ids).await;
-            let adopt = inboxd(&app, &["adopt", "--yes", "--retention=10d"]);
+            let adopt = inboxd(
+                &app,
+                &["adopt", "--inbox=inbox", "--yes", "--retention=10d"],
+            );
             adopt.clock(clock).run().await.success();
         }
     }
@@ -37,7 +42,10 @@ impl World<'_> {
         let pinned = r#"select count(*) > 0 from pg_description, pg_trigger
             where objoid = tgfoid and description ~ '"is_pinned":true'"#;
         if self.database.value(pinned).await {
-            let cancel = inboxd(&self.database, &["adopt", "--undo", "--cancel"]);
+            let cancel = inboxd(
+                &self.database,
+                &["adopt", "--inbox=inbox", "--undo", "--cancel"],
+            );
             cancel.clock(&self.server.clock).run().await;
             assert!(!self.database.value::<bool>(pinned).await);
             self.run("app").await;
