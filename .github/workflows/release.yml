@@ -16,7 +16,7 @@ jobs:
       version: ${{ steps.names.outputs.version }}
       image: ${{ steps.names.outputs.image }}
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v7
       - if: github.event_name == 'push'
         run: deploy/prepare-release unpublished
       - id: names
@@ -37,7 +37,7 @@ jobs:
     runs-on: ubuntu-24.04
     timeout-minutes: 30
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v7
       - run: rustup toolchain install
       - run: tests/setup build
       - run: cargo package --locked --all-features
@@ -49,12 +49,12 @@ jobs:
       IMAGE: ${{ needs.version.outputs.image }}
       VERSION: ${{ needs.version.outputs.version }}
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v7
       - run: |
           url=$GITHUB_SERVER_URL/$GITHUB_REPOSITORY
           deploy/prepare-release chart "$VERSION" "$IMAGE"
           deploy/prepare-release notes "$VERSION" "$IMAGE" "$url" >notes.md
-      - uses: actions/upload-artifact@v4
+      - uses: actions/upload-artifact@v7
         with:
           name: chart-and-notes
           path: |
@@ -76,7 +76,7 @@ jobs:
     env:
       TARGET: ${{ matrix.target }}
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v7
       - if: runner.os == 'Linux'
         run: |
           sudo apt-get update
@@ -85,7 +85,7 @@ jobs:
       - run: deploy/release --target "$TARGET"
       - if: runner.os == 'Linux'
         run: INBOXD_TEST_ARCHIVES=$PWD/target/dist tests/deployments/run archive
-      - uses: actions/upload-artifact@v4
+      - uses: actions/upload-artifact@v7
         with:
           name: ${{ matrix.target }}
           path: target/dist/*
@@ -105,7 +105,7 @@ jobs:
       TAG: ${{ needs.version.outputs.image }}:${{ needs.version.outputs.version }}
       ARCH: ${{ matrix.arch }}
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v7
       - run: |
           docker build --file deploy/Dockerfile --tag "$TAG-$ARCH" \
             --label "org.opencontainers.image.source=$GITHUB_SERVER_URL/$GITHUB_REPOSITORY" .
@@ -127,8 +127,8 @@ jobs:
       IMAGE: ${{ needs.version.outputs.image }}
       VERSION: ${{ needs.version.outputs.version }}
     steps:
-      - uses: actions/checkout@v4
-      - uses: actions/download-artifact@v4
+      - uses: actions/checkout@v7
+      - uses: actions/download-artifact@v8
         with: { path: dist, merge-multiple: true }
       - name: One image for both architectures
         run: |

@@ -19,14 +19,14 @@ jobs:
       options: --init --shm-size=1g
     timeout-minutes: ${{ inputs.full && 300 || 90 }}
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v7
       # The image has neither clippy nor rustfmt.
       - run: rustup toolchain install
       - uses: Swatinem/rust-cache@v2
       # Debian 12 has Node.js 18, which is too old for the tests.
-      - uses: actions/setup-node@v4
+      - uses: actions/setup-node@v7
         with: { node-version: 20 }
-      - uses: mamba-org/setup-micromamba@v2
+      - uses: mamba-org/setup-micromamba@v3
         with: { init-shell: none }
       # Runs tests/quick first. For the other tests, it installs Java and Maven from Debian, Go from
       # conda-forge, and Kafka from Maven Central.
@@ -43,13 +43,13 @@ jobs:
       options: --init --shm-size=1g
     timeout-minutes: 30
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v7
       - run: rustup toolchain install
       - uses: Swatinem/rust-cache@v2
-      - uses: mamba-org/setup-micromamba@v2
+      - uses: mamba-org/setup-micromamba@v3
         with: { init-shell: none }
       # PostgreSQL 19 comes from npm.
-      - uses: actions/setup-node@v4
+      - uses: actions/setup-node@v7
         with: { node-version: 20 }
       - run: tests/setup postgresql ${{ matrix.postgresql }}
       - run: tests/on-postgresql ${{ matrix.postgresql }} --locked -- --test-threads=8

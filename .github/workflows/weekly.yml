@@ -26,11 +26,11 @@ jobs:
       # The newest crates may need a later Rust than that of rust-toolchain.toml.
       RUSTUP_TOOLCHAIN: stable
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v7
       - run: rustup toolchain install stable
-      - uses: actions/setup-node@v4
+      - uses: actions/setup-node@v7
         with: { node-version: 20 }
-      - uses: mamba-org/setup-micromamba@v2
+      - uses: mamba-org/setup-micromamba@v3
         with: { init-shell: none }
       - run: tests/setup ci
       - run: tests/dependencies ${{ matrix.check }}
