@@ -463,3 +463,11 @@ async fn alternating_replays() {
 async fn memory_with_a_backlog() {
     throughput::memory(start().await).await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "a benchmark"]
+async fn long_backlog() {
+    let broker = start().await;
+    let [topic, dead] = [QUEUE, DEAD_LETTERS].map(|name| broker.topic(name));
+    backlog::measure(&broker, [broker.address(), &topic, &dead]).await;
+}

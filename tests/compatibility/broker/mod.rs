@@ -1,6 +1,7 @@
 //! The consumers for real brokers. `conformance` and `storm` hold for all of them, and each
 //! broker's module has the cases of its own. It needs only the feature of that broker.
 
+mod backlog;
 #[macro_use]
 mod conformance;
 #[cfg(feature = "kafka")]

@@ -362,3 +362,11 @@ async fn throughput() {
 async fn memory_with_a_backlog() {
     throughput::memory(without_proxy().await).await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "a benchmark"]
+async fn long_backlog() {
+    let broker = without_proxy().await;
+    let address = format!("127.0.0.1:{}", broker.port);
+    backlog::measure(&broker, [&address, QUEUE, DEAD_LETTERS]).await;
+}

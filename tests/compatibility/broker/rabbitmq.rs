@@ -345,3 +345,11 @@ async fn throughput() {
 async fn memory_with_a_backlog() {
     throughput::memory(without_proxy().await).await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "a benchmark"]
+async fn long_backlog() {
+    let broker = without_proxy().await;
+    let [queue, dead] = [QUEUE, DEAD_LETTERS].map(|name| broker.queue(name));
+    backlog::measure(&broker, [&uri(broker.port), &queue, &dead]).await;
+}

@@ -2,6 +2,7 @@
 //! broker's client, and memory with a backlog. Disk flushes are on.
 //!
 //! ```sh
+//! cargo build --release --all-features --example backlog
 //! cargo test --release --all-features --test compatibility broker -- \
 //!     --ignored --nocapture --test-threads 1 --skip kafka::cluster
 //! ```
@@ -247,9 +248,10 @@ fn memory_mib(label: &str) -> u64 {
     kib / 1_024
 }
 
-pub(super) fn print(name: &str, digits: usize, mut values: [f64; ROUNDS]) {
+pub(super) fn print(name: &str, digits: usize, values: impl Into<Vec<f64>>) {
+    let mut values = values.into();
     values.sort_by(f64::total_cmp);
-    let [least, median, most] = [0, ROUNDS / 2, ROUNDS - 1].map(|index| values[index]);
+    let [least, median, most] = [0, values.len() / 2, values.len() - 1].map(|index| values[index]);
     println!("{name:64} {median:.digits$} ({least:.digits$}–{most:.digits$})");
 }
 
