@@ -24,7 +24,10 @@ async function processMessage(pool, messageId, topic, work) {
   }
 }
 
-const pool = new pg.Pool({ connectionString: process.env.DATABASE_URL });
+const pool = new pg.Pool({
+  connectionString: process.env.DATABASE_URL,
+  maxLifetimeSeconds: 3600, // a connection's memory on the server grows with each day
+});
 for (const messageId of process.argv.slice(2)) {
   const isNew = await processMessage(pool, messageId, "orders", async (client) => {
     // Your statements, in the same transaction.

@@ -5,6 +5,8 @@
 //!
 //! ```sh
 //! export DATABASE_URL=postgres://… KAFKA_BROKERS=localhost:9092
+//! inboxd init
+//! psql "$DATABASE_URL" -c 'create table orders (customer text, cents bigint)'
 //! cargo run --example kafka --features kafka
 //! ```
 

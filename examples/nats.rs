@@ -10,6 +10,8 @@
 //!
 //! ```sh
 //! export DATABASE_URL=postgres://… NATS_URL=localhost:4222
+//! inboxd init
+//! psql "$DATABASE_URL" -c 'create table orders (customer text, cents bigint)'
 //! cargo run --example nats --features nats
 //! ```
 

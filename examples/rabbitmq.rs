@@ -6,6 +6,8 @@
 //!
 //! ```sh
 //! export DATABASE_URL=postgres://… AMQP_URL=amqp://guest:guest@localhost:5672/%2f
+//! inboxd init
+//! psql "$DATABASE_URL" -c 'create table orders (customer text, cents bigint)'
 //! cargo run --example rabbitmq --features rabbitmq
 //! ```
 

@@ -76,7 +76,7 @@
 //! | `broker` (default) | [`consumer::broker`]. Each of the next four features turns it on. |
 //! | `rabbitmq` | `RabbitSource`, with TLS support, and a re-export of the client `lapin`. |
 //! | `nats` | `NatsSource`. You open the connection with `consumer::broker::async_nats`. |
-//! | `kafka` | `KafkaSource`, with gzip, snappy, lz4 and zstd. It needs a C compiler and make. |
+//! | `kafka` | `KafkaSource`, with gzip, snappy, lz4 and zstd. It needs a C++ compiler and make. |
 //! | `kafka-tls` | `kafka`, plus TLS and SCRAM. It also needs OpenSSL's headers and pkg-config. |
 //! | `service` (default) | The program `inboxd`. It has no API, so turn it off in a consumer. |
 //!

@@ -8,8 +8,9 @@
 //!    up no attempt either.
 //!
 //! `Inbox::process` itself retries only conflicts, and leaves the rest to its caller. A broker's
-//! consumer retries up to the limits in `broker/retry_limits.rs`, and stops at wrong settings.
-//! While every message fails, it also retries a rejection that is not from `Failure::reject`.
+//! consumer retries up to the limits in `broker/retrying/retry_limits.rs`, and stops at wrong
+//! settings. While every message fails, it also retries a rejection that is not from
+//! `Failure::reject`.
 
 use super::kind::ErrorKind;
 
