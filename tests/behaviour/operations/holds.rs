@@ -92,11 +92,12 @@ async fn a_hold_travels_with_its_table() {
         assert!(scenario.is_attached("evidence").await, "{change}");
         assert_eq!(scenario.problems().await, [""; 0], "{change}");
     }
-    scenario
-        .inboxd(&["unmanage", "--inbox=inbox"])
-        .run()
-        .await
-        .fails(1, "evidence has a retention hold");
+    let unmanage = ["unmanage", "--inbox=shop.orders"];
+    let refused = scenario.inboxd(&unmanage).run().await;
+    refused.fails(1, "evidence has a retention hold");
+    let release = refused.stderr.split('`').nth(1).unwrap();
+    assert!(scenario.shell(release, &[]).await.status.success());
+    scenario.ok(&unmanage).await;
 }
 
 #[tokio::test]
