@@ -126,7 +126,12 @@ async fn an_inbox_that_is_too_old_is_left_alone_until_the_remedy_is_followed() {
         scenario.skip_days(3);
 
         let before = scenario.admin.schema(&[]).await;
-        for command in ["run", "init --inbox=inbox", "repair", "adopt --yes"] {
+        for command in [
+            "run",
+            "init --inbox=inbox",
+            "repair",
+            "adopt --inbox=inbox --yes",
+        ] {
             let arguments = Vec::from_iter(command.split(' '));
             let output = scenario.inboxd(&arguments).run().await;
             assert_eq!(output.code, Some(1), "{output:?}");
