@@ -1,6 +1,6 @@
 //! TLS, with certificates from OpenSSL.
 
-use crate::support::{Database, Server, inboxd, succeeded};
+use crate::support::{Database, Server, eventually, inboxd, succeeded};
 
 /// Creates two authorities, `right` and `wrong`, and the flags for the server's certificate.
 const AUTHORITIES: &str = "set -e; key='-newkey ec -pkeyopt ec_paramgen_curve:prime256v1 -nodes'
@@ -12,11 +12,14 @@ const AUTHORITIES: &str = "set -e; key='-newkey ec -pkeyopt ec_paramgen_curve:pr
     leaf='-addext basicConstraints=CA:FALSE'
     host='-addext subjectAltName=DNS:localhost'";
 
-/// Starts a server with the certificate that this command prints.
+/// The flags for a version 1 certificate. OpenSSL needs the second one from 3.2 on.
+const VERSION_1: &str = "-config /dev/null $(openssl req -help 2>&1 | grep -o -e -x509v1)";
+
+/// Starts a server with the certificate that this script prints.
 fn server_with(certificate: &str) -> Server {
     let server = Server::start(&[]);
     let script = format!(
-        "{AUTHORITIES}; {certificate} >data/server.crt; chown --reference=data data/server.key"
+        "{AUTHORITIES}; ({certificate}) >data/server.crt; chown --reference=data data/server.key"
     );
     let mut shell = std::process::Command::new("sh");
     shell.args(["-c", &script]).current_dir(&server.folder);
@@ -63,11 +66,7 @@ async fn the_error_for_a_certificate_that_only_psql_accepts_says_which_one_is_ne
 
 #[tokio::test]
 async fn the_log_says_once_that_a_version_1_certificate_has_led_to_a_connection_without_tls() {
-    // OpenSSL needs a flag for this version from 3.2 on.
-    let server = server_with(
-        "openssl req -x509 $key $server -config /dev/null \
-           $(openssl req -help 2>&1 | grep -o -e -x509v1)",
-    );
+    let server = server_with(&format!("openssl req -x509 $key $server {VERSION_1}"));
     let preferred = database_at(&server, "localhost", "");
     let log = inboxd(&preferred, &["init"]).run().await.success().stderr;
     assert_eq!(log.matches("without TLS").count(), 1, "{log}");
@@ -78,6 +77,48 @@ async fn the_log_says_once_that_a_version_1_certificate_has_led_to_a_connection_
         .run()
         .await
         .fails(1, "version 3");
+}
+
+#[tokio::test]
+async fn a_fault_in_a_file_of_the_client_is_not_blamed_on_the_server() {
+    let server = server_with(&format!(
+        "openssl req -x509 $key -subj /CN=old -keyout old.key -out old {VERSION_1}
+         openssl req -x509 $key -subj /CN=alien -keyout alien.key -out alien $leaf
+         openssl req -x509 $key $server $signed $leaf $host"
+    ));
+    let folder = server.folder.display();
+    server.configure("ssl_ca_file", &format!("{folder}/right"));
+    server.stop();
+    server.resume();
+
+    let unusable = "If you have set sslcert";
+    for (query, cause) in [
+        ("sslmode=verify-full&sslrootcert=@", "given in sslrootcert"),
+        // An unreadable file is no reason to connect without TLS.
+        ("sslcert=@/missing&sslkey=@/old.key", "given in sslcert"),
+        ("sslcert=@/old&sslkey=@/missing", "given in sslkey"),
+        ("sslmode=require&sslcert=@/old&sslkey=@/old.key", unusable),
+        (
+            "sslmode=require&sslcert=@/alien&sslkey=@/alien.key",
+            unusable,
+        ),
+    ] {
+        let query = query.replace('@', &folder.to_string());
+        let database = database_at(&server, "localhost", &query);
+        // The server closes the connection as it refuses a certificate, which can hide its alert.
+        let explained = async || {
+            let status = inboxd(&database, &["status"]).run().await.stdout;
+            status.contains(cause).then_some(status)
+        };
+        let status = eventually(cause, explained).await;
+        assert!(!status.contains("is running"), "{status}");
+        assert!(!status.contains("The server needs"), "{status}");
+    }
+
+    server.stop();
+    let database = database_at(&server, "localhost", "sslrootcert=missing");
+    let status = inboxd(&database, &["status"]).run().await.stdout;
+    assert!(status.contains("is running"), "{status}");
 }
 
 #[tokio::test]

@@ -105,8 +105,8 @@ fn remedy_for(error: &Error) -> &'static str {
              restart inboxd, because the variable is read only when inboxd starts."
         }
         ErrorKind::TlsFailed => {
-            "Correct the server's certificate or its TLS settings, or the parameters such as \
-             sslmode and sslrootcert in the database URL."
+            "Check the parameters sslmode, sslrootcert, sslcert and sslkey in the database URL, \
+             and the server's certificate and TLS settings."
         }
         ErrorKind::LoginRefused => {
             "Check the user name and the password in the database URL, and the server's \

@@ -66,7 +66,7 @@ pub(crate) struct Backend {
 impl Session {
     /// Connects, refuses a pooler in transaction mode, and applies inboxd's session settings.
     pub(super) async fn open(mut endpoint: Endpoint, heartbeat: Heartbeat) -> Result<Self> {
-        let mut connection = tls::connect(&mut endpoint.options).await?;
+        let mut connection = tls::connect(&mut endpoint).await?;
         require_supported(connection.major_version())?;
         pooler::require_own_backend(&mut connection, &endpoint.options).await?;
         let mut session = Self {

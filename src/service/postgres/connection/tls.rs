@@ -3,30 +3,39 @@
 
 use std::{
     collections::BTreeSet,
-    io,
+    fs, io,
     sync::{Mutex, PoisonError},
 };
 
 use rustls::AlertDescription::{HandshakeFailure, ProtocolVersion};
 use sqlx::postgres::{PgConnectOptions, PgSslMode};
 
-use super::link::Link;
+use super::{endpoint::Endpoint, link::Link};
 use crate::service::error::{Error, ErrorKind, Result};
 
 const REQUIRED_CERTIFICATE: &str = "The server needs an X.509 version 3 certificate. To be \
-    verified, it must be within its validity period, be signed by a trusted root (sslrootcert), \
-    and not be a CA certificate itself (basicConstraints=CA:FALSE). With sslmode=verify-full, its \
-    subjectAltName must also contain the host";
+    verified, it must be within its validity period, be signed by a trusted root (a PEM file in \
+    sslrootcert), and not be a CA certificate itself (basicConstraints=CA:FALSE). With \
+    sslmode=verify-full, its subjectAltName must also contain the host";
+
+const REQUIRED_CLIENT_CERTIFICATE: &str = "If you have set sslcert, it must be a PEM file with an \
+    X.509 version 3 certificate that matches sslkey, has not expired, and that the server trusts";
 
 const REQUIRED_ALGORITHMS: &str = "The server needs TLS 1.2 or later, and a certificate whose key \
     is RSA, Ed25519, or ECDSA with the curve P-256 or P-384";
 
-/// Connects as libpq does. If TLS is only preferred and fails, it is turned off in `options`.
-pub(super) async fn connect(options: &mut PgConnectOptions) -> Result<Link> {
-    let mut error = match Link::open(options).await {
+/// Connects as libpq does. If TLS is only preferred and fails, it is turned off for `endpoint`.
+pub(super) async fn connect(endpoint: &mut Endpoint) -> Result<Link> {
+    let error = match Link::open(&endpoint.options).await {
         Ok(link) => return Ok(link),
-        Err(error) => explain(error),
+        Err(error) => error,
     };
+    if let Some(error) = explain_unreadable_file(&error, endpoint) {
+        return Err(error);
+    }
+
+    let mut error = explain(error);
+    let options = &mut endpoint.options;
     let prefers_tls = matches!(options.get_ssl_mode(), PgSslMode::Prefer);
     let has_tls_failed = error.kind == ErrorKind::TlsFailed;
     // pg_hba.conf can reject a connection because it has TLS.
@@ -53,6 +62,22 @@ pub(super) async fn connect(options: &mut PgConnectOptions) -> Result<Link> {
     }
 }
 
+/// Recognises a certificate or a key that cannot be read, which sqlx reports as a network error.
+fn explain_unreadable_file(error: &sqlx::Error, endpoint: &Endpoint) -> Option<Error> {
+    let sqlx::Error::Io(cause) = error else {
+        return None;
+    };
+    if matches!(endpoint.options.get_ssl_mode(), PgSslMode::Disable) {
+        return None;
+    }
+    let files = endpoint.url.last_read()?.tls_files();
+    let (parameter, _) = files
+        .iter()
+        .find(|(_, file)| fs::read(file).is_err_and(|error| error.kind() == cause.kind()))?;
+    let message = format!("cannot read the file given in {parameter}: {cause}");
+    Some(Error::new(ErrorKind::TlsFailed, message))
+}
+
 /// Converts the error of an attempt to connect, and recognises a failure of TLS.
 fn explain(error: sqlx::Error) -> Error {
     let cause = match &error {
@@ -66,11 +91,15 @@ fn explain(error: sqlx::Error) -> Error {
     };
 
     let failure = Error::new(ErrorKind::TlsFailed, format!("TLS failed: {cause}"));
+    // Before the handshake, rustls has seen only the client's own files.
+    let is_before_handshake = matches!(error, sqlx::Error::Tls(_));
     match cause.downcast_ref() {
+        Some(_) if is_before_handshake => failure.with_hint(REQUIRED_CLIENT_CERTIFICATE),
         Some(rustls::Error::InvalidCertificate(_)) => failure.with_hint(REQUIRED_CERTIFICATE),
         Some(rustls::Error::AlertReceived(HandshakeFailure | ProtocolVersion)) => {
             failure.with_hint(REQUIRED_ALGORITHMS)
         }
+        Some(rustls::Error::AlertReceived(_)) => failure.with_hint(REQUIRED_CLIENT_CERTIFICATE),
         _ => failure,
     }
 }

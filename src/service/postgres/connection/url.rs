@@ -106,6 +106,18 @@ impl ConnectionString {
         Ok(url)
     }
 
+    /// The files for TLS, each with the name of its parameter.
+    pub(super) fn tls_files(&self) -> Vec<(&'static str, PathBuf)> {
+        let mut files = Vec::new();
+        for parameter in ["sslcert", "sslkey"] {
+            let file = self.passed_to_sqlx.get(parameter);
+            files.extend(file.map(|file| (parameter, file.into())));
+        }
+        let root = self.root_certificate.clone();
+        files.extend(root.map(|file| ("sslrootcert", file)));
+        files
+    }
+
     /// The hosts with their ports, as in `db1:5432, db2:5432`.
     pub(crate) fn server(&self) -> String {
         let hosts: Vec<String> = self.hosts.iter().map(Host::to_string).collect();
