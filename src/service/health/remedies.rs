@@ -195,9 +195,10 @@ fn advice(defect: &Defect, inbox: &QualifiedName, inboxd: &Command) -> Option<St
     let unmanage = inboxd.with("unmanage").with_inbox(inbox);
     let advice = match defect {
         Defect::NoTable => format!(
-            "To create the table, run {}. If the table was renamed, restore its old name instead, \
-             or change the name in inboxd's settings. If the table was dropped on purpose, run \
-             {unmanage}.",
+            "If the table was renamed, restore its old name, or change the name in inboxd's \
+             settings. To create it with the default columns, run {}, and add any --partition-by \
+             and --consumer-roles that it had. If it needs other columns, create it yourself and \
+             adopt it. If it was dropped on purpose, run {unmanage}.",
             inboxd.with("init").with_inbox(inbox)
         ),
         Defect::NotManaged | Defect::OtherPartitionKey(_) => format!(
