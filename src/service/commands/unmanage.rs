@@ -16,7 +16,7 @@ use crate::service::{
         run_lock,
         store::{self, inboxes},
     },
-    run::Context,
+    run::{Context, command::Command},
 };
 
 /// A table that inboxd no longer manages.
@@ -59,9 +59,9 @@ pub(crate) async fn unmanage(context: &Context) -> Result<Unmanaged> {
         .find(|partition| partition.is_held())
     {
         return Err(Error::invalid(format!(
-            "the partition {} has a retention hold: release it with `inboxd release {}` first",
+            "the partition {} has a retention hold: release it with {} first",
             held.name,
-            format::shell_word(&held.name.to_string())
+            Command::for_database(&context.database).release(&held.name)
         )));
     }
 

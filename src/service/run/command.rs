@@ -37,6 +37,12 @@ impl Command {
         self.with(format::inbox_flag(inbox))
     }
 
+    /// Returns the command that releases the retention hold on a partition.
+    pub(crate) fn release(&self, partition: &QualifiedName) -> Self {
+        self.with("release")
+            .with(format::shell_word(&partition.to_string()))
+    }
+
     /// The command without backticks, for a script.
     pub(crate) fn line(&self) -> String {
         format!("inboxd {}", self.arguments.join(" "))

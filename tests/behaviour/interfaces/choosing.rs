@@ -164,3 +164,27 @@ async fn the_command_that_unmanage_prints_and_records_restores_the_whole_policy(
         assert_eq!(scenario.deliver(1).await, Ok(0));
     }
 }
+
+#[tokio::test]
+async fn the_refusals_of_unmanage_and_the_undo_print_commands_that_name_the_database() {
+    let scenario = Scenario::inbox().await;
+    let run = async |line: &str| {
+        let arguments = Vec::from_iter(line.split(' '));
+        let program = scenario.inboxd(&arguments);
+        let config = "databases.a.variable = 'DATABASE_URL'\ndatabases.b.variable = 'OTHER_URL'";
+        program.config(config).run().await
+    };
+    let undo = "--database=a adopt --undo --inbox=inbox";
+    let unmanage = "--database=a unmanage --inbox=inbox";
+    for (obstacle, refused) in [
+        ("hold 2027-03-01", unmanage),
+        ("hold 2027-03-01", undo),
+        ("pause --for=1h", undo),
+    ] {
+        run(&format!("--database=a {obstacle}")).await.success();
+        let refusal = run(refused).await.stderr;
+        let remedy = refusal.split('`').nth(1).unwrap();
+        run(remedy.trim_start_matches("inboxd ")).await.success();
+    }
+    run(unmanage).await.success();
+}

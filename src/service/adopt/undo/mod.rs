@@ -47,7 +47,7 @@ use crate::service::{
         Role, Session, Sql, WaitsFor, advisory_locks, catalog, guard::Guard, retries, run_lock,
         sql, steps, store,
     },
-    run::{self, Context, record},
+    run::{self, Context, command::Command, record},
 };
 
 const PREPARED_STATEMENTS: &str = "The table loses the column inbox_day. A prepared statement with \
@@ -87,20 +87,23 @@ impl Undo {
     pub(crate) async fn assess(&self, session: &mut Session) -> Result<Report> {
         let table = catalog::table(session, &self.name).await?;
         let source = Source::read(session, &table).await?;
+        let inboxd = Command::for_database(&self.context.database);
         let mut report = Report::default();
-        report.add(refusals::check_can_be_undone(&table, &source));
+        report.add(refusals::check_can_be_undone(&table, &source, &inboxd));
         // A table without a guard has no partitions, so the checks below do not apply to it.
         if !table.is_guarded() || !report.is_ready() {
             return Ok(report);
         }
 
         let observation = self.context.observe(session).await?;
-        report.add(observation.pause.as_ref().map(refusals::explain_pause));
+        if let Some(pause) = &observation.pause {
+            report.add([refusals::explain_pause(pause, &inboxd)]);
+        }
         report.add(check_maintenance(session, &table).await?);
 
         let standby_note = standby::note(&observation.server);
         let inbox = observation.only_inbox(&self.context.scope)?;
-        report.add(refusals::check_surroundings(session, &inbox, &source).await?);
+        report.add(refusals::check_surroundings(session, &inbox, &source, &inboxd).await?);
 
         let Some(target) = pin::likely_target(session, &inbox).await? else {
             report.add([refusals::explain_missing_target()]);

@@ -13,6 +13,7 @@ use crate::service::{
     format,
     inbox::{Defect, Inbox, Parent, Partition, PartitionBy, QualifiedName, Stage, TableObject},
     postgres::{Pause, Role, Session, catalog, remedy_sql, sql, sql_file},
+    run::command::Command,
 };
 
 const CREATE_AGAIN: &str = "Drop the dependent object, and create it again after the undo";
@@ -27,7 +28,11 @@ struct PartitionDependent {
 
 /// Refuses a UUIDv7 inbox, an inbox that inboxd does not manage, and a table whose owner is not
 /// available. An ordinary table passes, because an interrupted adoption can be undone too.
-pub(super) fn check_can_be_undone(table: &Parent, source: &Source) -> Option<Finding> {
+pub(super) fn check_can_be_undone(
+    table: &Parent,
+    source: &Source,
+    inboxd: &Command,
+) -> Option<Finding> {
     match table.partition_by() {
         Some(PartitionBy::MessageId) if source.progress.is_none() => Some(Finding::refusal(
             "the table is partitioned by UUIDv7 ids, and cannot be converted back while it is in \
@@ -36,18 +41,18 @@ pub(super) fn check_can_be_undone(table: &Parent, source: &Source) -> Option<Fin
         )),
         Some(PartitionBy::InboxDay) if !table.is_managed() => Some(Finding::refusal(
             "inboxd does not manage this table",
-            format!(
-                "Run `inboxd adopt {}` first",
-                format::inbox_flag(&table.name)
-            ),
+            format!("Run {} first", inboxd.with("adopt").with_inbox(&table.name)),
         )),
         Some(_) | None => refusals::check_owner(table),
     }
 }
 
-pub(super) fn explain_pause(pause: &Pause) -> Finding {
-    let cause = format!("maintenance is paused: {}", pause.reason);
-    Finding::change(cause, "Run `inboxd resume`")
+pub(super) fn explain_pause(pause: &Pause, inboxd: &Command) -> Finding {
+    let cause = match pause.reason.as_str() {
+        "" => "maintenance is paused".into(),
+        reason => format!("maintenance is paused: {reason}"),
+    };
+    Finding::change(cause, format!("Run {}", inboxd.with("resume")))
 }
 
 /// The objects, publications, partitions and missing privileges that prevent an undo.
@@ -55,6 +60,7 @@ pub(super) async fn check_surroundings(
     session: &mut Session,
     inbox: &Inbox,
     source: &Source,
+    inboxd: &Command,
 ) -> Result<Vec<Finding>> {
     let table = &inbox.parent;
     let mut findings: Vec<Finding> = source
@@ -65,12 +71,9 @@ pub(super) async fn check_surroundings(
     for membership in &source.memberships {
         findings.extend(refusals::check_may_alter_publication(table, membership));
     }
-    findings.extend(
-        inbox
-            .partitions
-            .iter()
-            .filter_map(check_partition_can_be_dropped),
-    );
+    for partition in &inbox.partitions {
+        findings.extend(check_partition_can_be_dropped(partition, inboxd));
+    }
     findings.extend(check_create_privileges(session, inbox).await?);
     Ok(findings)
 }
@@ -246,7 +249,7 @@ fn check_dependent(Dependent { kind, name }: &Dependent) -> Option<Finding> {
 }
 
 /// Returns a finding if the undo may not drop this partition, or would lose its messages.
-fn check_partition_can_be_dropped(partition: &Partition) -> Option<Finding> {
+fn check_partition_can_be_dropped(partition: &Partition, inboxd: &Command) -> Option<Finding> {
     let finding = |cause: &str, remedy: &str| {
         Finding::change(format!("the partition {} {cause}", partition.name), remedy)
     };
@@ -256,10 +259,7 @@ fn check_partition_can_be_dropped(partition: &Partition) -> Option<Finding> {
         // not.
         _ if partition.is_held() => Some(finding(
             "has a retention hold",
-            &format!(
-                "Release the hold with `inboxd release {}`",
-                format::shell_word(&partition.name.to_string())
-            ),
+            &format!("Release the hold with {}", inboxd.release(&partition.name)),
         )),
         _ if partition.is_removing() => None,
         Stage::Detaching(_) | Stage::Detached(_) => Some(finding(
