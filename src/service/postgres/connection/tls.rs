@@ -19,7 +19,7 @@ const REQUIRED_CERTIFICATE: &str = "The server needs an X.509 version 3 certific
     sslmode=verify-full, its subjectAltName must also contain the host";
 
 const REQUIRED_CLIENT_CERTIFICATE: &str = "If you have set sslcert, it must be a PEM file with an \
-    X.509 version 3 certificate that matches sslkey, has not expired, and that the server trusts";
+    X.509 version 3 certificate that matches sslkey, has not expired, and is trusted by the server";
 
 const REQUIRED_ALGORITHMS: &str = "The server needs TLS 1.2 or later, and a certificate whose key \
     is RSA, Ed25519, or ECDSA with the curve P-256 or P-384";
