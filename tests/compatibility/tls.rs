@@ -84,6 +84,7 @@ async fn a_fault_in_a_file_of_the_client_is_not_blamed_on_the_server() {
     let server = server_with(&format!(
         "openssl req -x509 $key -subj /CN=old -keyout old.key -out old {VERSION_1}
          openssl req -x509 $key -subj /CN=alien -keyout alien.key -out alien $leaf
+         sed 3d right >damaged
          openssl req -x509 $key $server $signed $leaf $host"
     ));
     let folder = server.folder.display();
@@ -91,16 +92,17 @@ async fn a_fault_in_a_file_of_the_client_is_not_blamed_on_the_server() {
     server.stop();
     server.resume();
 
-    let unusable = "If you have set sslcert";
+    let unusable = "Check the PEM files";
     for (query, cause) in [
         ("sslmode=verify-full&sslrootcert=@", "given in sslrootcert"),
         // An unreadable file is no reason to connect without TLS.
         ("sslcert=@/missing&sslkey=@/old.key", "given in sslcert"),
         ("sslcert=@/old&sslkey=@/missing", "given in sslkey"),
+        ("sslmode=verify-full&sslrootcert=@/damaged", unusable),
         ("sslmode=require&sslcert=@/old&sslkey=@/old.key", unusable),
         (
             "sslmode=require&sslcert=@/alien&sslkey=@/alien.key",
-            unusable,
+            "a root that the server trusts",
         ),
     ] {
         let query = query.replace('@', &folder.to_string());

@@ -18,8 +18,11 @@ const REQUIRED_CERTIFICATE: &str = "The server needs an X.509 version 3 certific
     sslrootcert), and not be a CA certificate itself (basicConstraints=CA:FALSE). With \
     sslmode=verify-full, its subjectAltName must also contain the host";
 
-const REQUIRED_CLIENT_CERTIFICATE: &str = "If you have set sslcert, it must be a PEM file with an \
-    X.509 version 3 certificate that matches sslkey, has not expired, and is trusted by the server";
+const REQUIRED_CLIENT_CERTIFICATE: &str = "If you have set sslcert, the certificate must be \
+    within its validity period, and be signed by a root that the server trusts (ssl_ca_file)";
+
+const REQUIRED_FILES: &str = "Check the PEM files that you have set: sslrootcert must contain \
+    undamaged certificates, and sslcert an X.509 version 3 certificate that matches sslkey";
 
 const REQUIRED_ALGORITHMS: &str = "The server needs TLS 1.2 or later, and a certificate whose key \
     is RSA, Ed25519, or ECDSA with the curve P-256 or P-384";
@@ -94,7 +97,7 @@ fn explain(error: sqlx::Error) -> Error {
     // Before the handshake, rustls has seen only the client's own files.
     let is_before_handshake = matches!(error, sqlx::Error::Tls(_));
     match cause.downcast_ref() {
-        Some(_) if is_before_handshake => failure.with_hint(REQUIRED_CLIENT_CERTIFICATE),
+        Some(_) if is_before_handshake => failure.with_hint(REQUIRED_FILES),
         Some(rustls::Error::InvalidCertificate(_)) => failure.with_hint(REQUIRED_CERTIFICATE),
         Some(rustls::Error::AlertReceived(HandshakeFailure | ProtocolVersion)) => {
             failure.with_hint(REQUIRED_ALGORITHMS)
