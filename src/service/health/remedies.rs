@@ -196,9 +196,10 @@ fn advice(defect: &Defect, inbox: &QualifiedName, inboxd: &Command) -> Option<St
     let advice = match defect {
         Defect::NoTable => format!(
             "If the table was renamed, restore its old name, or change the name in inboxd's \
-             settings. To create the table with the default columns, run {}, and add any \
-             --partition-by and --consumer-roles that it had. If it needs other columns, create it \
-             yourself and adopt it. If it was dropped on purpose, run {unmanage}.",
+             settings. To create the table with the default columns, run {}, with the same \
+             --partition-by and --consumer-roles as before. If it needs other columns, create it \
+             yourself, and adopt it with its former policy, including --retention. If it was \
+             dropped on purpose, run {unmanage}.",
             inboxd.with("init").with_inbox(inbox)
         ),
         Defect::NotManaged | Defect::OtherPartitionKey(_) => format!(

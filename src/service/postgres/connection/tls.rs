@@ -94,7 +94,7 @@ fn explain(error: sqlx::Error) -> Error {
     };
 
     let failure = Error::new(ErrorKind::TlsFailed, format!("TLS failed: {cause}"));
-    // Before the handshake, rustls has seen only the client's own files.
+    // sqlx returns `Tls` only before the handshake, when rustls has seen just the client's files.
     let is_before_handshake = matches!(error, sqlx::Error::Tls(_));
     match cause.downcast_ref() {
         Some(_) if is_before_handshake => failure.with_hint(REQUIRED_FILES),
