@@ -12,9 +12,11 @@ FROM rust:1.95.0-slim-bookworm AS build
 WORKDIR /build
 COPY . .
 RUN --mount=type=cache,target=/usr/local/cargo/registry --mount=type=cache,target=target \
-    cargo build --release --locked --bin inboxd && cp target/release/inboxd /
+    cargo build --release --locked --bin inboxd && cp target/release/inboxd / && \
+    deploy/licences /licences
 
 FROM gcr.io/distroless/cc-debian12:nonroot
+COPY --from=build /licences /usr/share/doc/inboxd
 COPY --from=build /inboxd /usr/local/bin/inboxd
 # For probes and metrics. Everything else, including the page, needs a token. For IPv6: [::]:8087
 ENV INBOXD_HTTP__LISTEN=0.0.0.0:8087

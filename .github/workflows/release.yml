@@ -110,6 +110,12 @@ jobs:
           docker build --file deploy/Dockerfile --tag "$TAG-$ARCH" \
             --label "org.opencontainers.image.source=$GITHUB_SERVER_URL/$GITHUB_REPOSITORY" .
           docker run --rm "$TAG-$ARCH" --version
+      - name: The image has its licences
+        run: |
+          docker cp "$(docker create "$TAG-$ARCH"):/usr/share/doc/inboxd" licences
+          cmp LICENSE-APACHE licences/LICENSE-APACHE
+          cmp LICENSE-MIT licences/LICENSE-MIT
+          grep --quiet "Tokio Contributors" licences/LICENSE-THIRD-PARTY
       - if: github.event_name == 'push'
         env:
           GH_TOKEN: ${{ github.token }}

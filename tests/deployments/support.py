@@ -152,7 +152,9 @@ class Image:
         self.environment = dict(re.findall(r"^ENV (\w+)=(.*)", stage, re.M))
         self.entrypoint = json.loads(instructions["ENTRYPOINT"])
         self.arguments = json.loads(instructions["CMD"])
-        self.program = instructions["COPY"].split()[-1]
+        # The place in the image of each path of the build stage.
+        self.copies = dict(re.findall(r"^COPY --from=build (\S+) (\S+)", stage, re.M))
+        self.program = self.copies["/inboxd"]
 
 
 class DeploymentTest(unittest.TestCase):

@@ -1,8 +1,9 @@
 """deploy/Dockerfile, with the commands of its first comment."""
 import argparse
 import re
+import tarfile
 
-from support import DEPLOY, REMOTE_HOST, DeploymentTest, Postgres, run
+from support import DEPLOY, PROGRAM, REMOTE_HOST, ROOT, DeploymentTest, Image, Postgres, run
 
 # Prints the arguments of `docker run`, and the variables that it could pass on.
 RECORDER = """docker() { if [[ $1 == run ]]; then echo "${@:2}"; env; fi; }\n"""
@@ -26,6 +27,22 @@ def docker_run(url):
 class Docker(DeploymentTest):
     def test_hadolint_accepts_the_file(self):
         run("hadolint", DEPLOY / "Dockerfile")
+
+    def test_the_image_has_the_licence_files_of_the_archive(self):
+        dockerfile = (DEPLOY / "Dockerfile").read_text()
+        [(script, output)] = re.findall(r"&& \\\n +(deploy/licences) (\S+)\n", dockerfile)
+        folder = self.path(Image().copies[output])
+        self.assertEqual(folder, self.path("/usr/share/doc/inboxd"))
+        run(script, folder, cwd=ROOT)
+        in_image = {file.name: file.read_bytes() for file in folder.iterdir()}
+
+        run("strip", PROGRAM, "-o", self.folder / "built")  # less work for gzip
+        path = run(DEPLOY / "release", "--program", "built", "--output", ".", cwd=self.folder)
+        with tarfile.open(path.strip()) as archive:
+            in_archive = {name.split("/")[-1]: archive.extractfile(name).read()
+                          for name in archive.getnames() if "/LICENSE" in name}
+        self.assertEqual(set(in_image), {"LICENSE-APACHE", "LICENSE-MIT", "LICENSE-THIRD-PARTY"})
+        self.assertTrue(in_image == in_archive, "the texts differ")
 
     def test_the_first_run_ends_in_a_web_ui_with_an_inbox(self):
         postgres = Postgres(self)
