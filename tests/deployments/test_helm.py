@@ -104,6 +104,25 @@ class Helm(DeploymentTest):
         self.assertEqual(service.request("/v1/runs", TOKEN, method="POST")[0], 403)
         self.assertLess(service.request("/v1/runs", TOKEN.upper(), method="POST")[0], 300)
 
+    def test_a_secret_key_wins_against_the_database_url_of_an_applications_secret(self):
+        ours, applications = Postgres(self), Postgres(self)
+        secrets = {"inboxd": {"uri": ours.create_roles()},
+                   "app": {"DATABASE_URL": applications.create_roles()}}
+        flags = ["--set=secretKey=uri", "--set=extraEnvFrom[0].secretRef.name=app"]
+        self.install(self.render(*flags), secrets)
+        self.assert_deduplicates(ours)
+        self.assertEqual(applications.sql("select to_regclass('inbox')"), "")
+
+        # In extraEnv, the variable is meant for inboxd, which refuses it beside the secret key.
+        variable = {"name": "DATABASE_URL", "value": secrets["app"]["DATABASE_URL"]}
+        objects = self.render(*flags, f"--set-json=extraEnv={json.dumps([variable])}")
+        job = "Job", "inboxd-init"
+        [container] = pod_of(objects[job])["containers"]
+        self.assertEqual([one for one in container["env"] if one["name"] == "DATABASE_URL"],
+                         [variable])
+        with self.assertRaisesRegex(CommandFailed, "DATABASE_URL and database.file"):
+            self.complete(*self.resolve(objects, job, secrets))
+
     def test_one_service_keeps_several_databases_whose_urls_are_in_secrets(self):
         servers = Postgres(self), Postgres(self)
         databases = [{"name": "shard_1", "secret": "one"},

@@ -11,8 +11,8 @@
 # `databases`, this Secret is optional, and should contain only tokens.
 secret: inboxd
 # The key of the Secret that contains the database URL, such as `uri` for CloudNativePG. If you set
-# this, the other keys are ignored. The URL is mounted as a file, so a rotated password takes effect
-# without the restart that an environment variable would need.
+# this, the other keys are ignored, and so is a DATABASE_URL from extraEnvFrom. The URL is mounted
+# as a file, so a rotated password takes effect without a restart.
 secretKey: ""
 
 # To manage several databases, list them here instead of setting DATABASE_URL. Each entry names an

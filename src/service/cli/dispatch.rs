@@ -12,7 +12,7 @@ use super::{
 };
 use crate::service::{
     adopt,
-    config::{Config, Variables},
+    config::{Config, URL_VARIABLE, Variables},
     error::{Error, ErrorKind},
     format,
     postgres::Audit,
@@ -143,9 +143,14 @@ fn is_unreachable(error: &anyhow::Error) -> bool {
 
 /// Loads the configuration, and starts the log that it describes.
 fn load_config_and_start_log(arguments: &Arguments) -> Result<Config> {
+    let mut variables = environment_variables();
+    if matches!(&arguments.command, Command::Serve(options) if options.embedded) {
+        // The private server is used instead, so this variable cannot conflict with any setting.
+        variables.remove(URL_VARIABLE);
+    }
     let config = Config::load(
         arguments.config.as_deref(),
-        environment_variables(),
+        variables,
         arguments.command.settings(),
         arguments.database.as_deref(),
     )?;

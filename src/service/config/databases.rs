@@ -23,7 +23,7 @@ use crate::service::{
     postgres::{ConnectionString, Database, UrlSource},
 };
 
-const URL_VARIABLE: &str = "DATABASE_URL";
+pub(crate) const URL_VARIABLE: &str = "DATABASE_URL";
 
 /// A database, with the settings for its inboxes.
 #[derive(Clone)]
@@ -128,20 +128,27 @@ impl Sources<'_> {
     }
 
     /// The database of `DATABASE_URL` or of the section `[database]`. `None` if neither is set.
+    /// Both may be set only if `database.url` has the same text as the variable.
     fn unnamed_target(&self) -> Result<Option<Target>> {
-        let variable = self.unclaimed_url_variable();
-        // The variable outranks `[database]`.
-        let (key, url) = match (variable, &self.database.url, &self.database.file) {
-            (Some(url), _, _) => (URL_VARIABLE, self.parse_url(url)),
-            (None, Some(url), None) => ("database.url", self.parse_url(url.expose_secret())),
-            (None, None, Some(file)) => ("database.file", Ok(self.url_in_file("database", file))),
-            (None, Some(_), Some(_)) => bail!("database: set either url or file, but not both"),
+        let variable = self.unclaimed_url_variable().map(String::as_str);
+        let configured = self.database.url.as_ref().map(ExposeSecret::expose_secret);
+        let (key, url) = match (configured, &self.database.file, variable) {
+            (Some(_), Some(_), _) => bail!("database: set either url or file, but not both"),
+            (Some(url), None, _) => ("database.url", self.parse_url(url)),
+            (None, Some(file), _) => ("database.file", Ok(self.url_in_file("database", file))),
+            (None, None, Some(url)) => (URL_VARIABLE, self.parse_url(url)),
             (None, None, None) => return Ok(None),
         };
-        // If one of the two won silently, a command could change the wrong database.
+        // If one of two settings won silently, a command could change the wrong database.
+        ensure!(
+            key == URL_VARIABLE || variable.is_none() || variable == configured,
+            "{URL_VARIABLE} and {} are both set: remove one of them",
+            self.describe_setting(key)
+        );
         ensure!(
             self.databases.is_empty(),
-            "{key} and [databases] are both set: remove one of them"
+            "{} and [databases] are both set: remove one of them",
+            self.describe_setting(key)
         );
         let name = None;
         let url = url.context(key)?;
@@ -149,6 +156,16 @@ impl Sources<'_> {
             database: Database::new(name, url),
             scope: self.scope(Vec::new()),
         }))
+    }
+
+    /// The key of a setting such as `database.url`, and its variable if that has set it.
+    fn describe_setting(&self, key: &str) -> String {
+        let variable = format!("INBOXD_{}", key.replace('.', "__").to_uppercase());
+        if self.variables.contains_key(&variable) {
+            format!("{key} (from {variable})")
+        } else {
+            key.into()
+        }
     }
 
     /// The value of `DATABASE_URL`. `None` if a named database has claimed the variable as its own.

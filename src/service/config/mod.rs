@@ -1,4 +1,5 @@
-//! The configuration. Flags override environment variables, which override the TOML file.
+//! The configuration. Flags override `INBOXD_…` variables, which override the TOML file.
+//! `DATABASE_URL` overrides nothing, because it is often set for another program.
 //!
 //! An error names the setting but never quotes its value, which may be a misplaced secret.
 
@@ -14,6 +15,7 @@ mod tokens;
 
 pub(crate) use self::{
     cron::Cron,
+    databases::URL_VARIABLE,
     file::LogFormat,
     input::{Variables, redact},
     load::Config,

@@ -26,7 +26,7 @@ fn policy_of_new_inbox(config: Config) -> Policy {
 fn a_variable_outranks_the_file() {
     let file = "database.url = 'postgres://h/file'\nschedule.cron = '0 * * * *'";
     let variables = [
-        ("DATABASE_URL", "postgres://h/variable"),
+        ("INBOXD_DATABASE__URL", "postgres://h/variable"),
         ("INBOXD_SCHEDULE__CRON", "5 * * * *"),
     ];
     let config = load_config(file, &variables).unwrap();
@@ -35,6 +35,101 @@ fn a_variable_outranks_the_file() {
         "database variable at h:5432"
     );
     assert_eq!(config.schedule.cron.to_string(), "5 * * * *");
+}
+
+#[test]
+fn two_sources_of_the_url_are_refused_unless_they_agree_or_are_the_same_setting() {
+    let folder = tempfile::tempdir().unwrap();
+    let url = |database: &str| format!("postgres://app:secret@h/{database}");
+    let file = |database: &str| {
+        let path = folder.path().join(database);
+        std::fs::write(&path, url(database)).unwrap();
+        path.display().to_string()
+    };
+    // A source in capitals is a variable, and any other is a key in the configuration file.
+    let load = |sources: [(&str, &str); 2]| {
+        let (mut toml, mut variables) = (String::new(), Vec::new());
+        for (source, database) in sources {
+            let is_file = source.to_lowercase().ends_with("file");
+            let value = if is_file {
+                file(database)
+            } else {
+                url(database)
+            };
+            if source == source.to_uppercase() {
+                variables.push((source, value));
+            } else {
+                toml += &format!("{source} = '{value}'\n");
+            }
+        }
+        let variables = Vec::from_iter(variables.iter().map(|(name, value)| (*name, &**value)));
+        load_config(&toml, &variables)
+    };
+
+    let (shell, named) = ("DATABASE_URL", "databases.a.url");
+    let (url_key, url_variable) = ("database.url", "INBOXD_DATABASE__URL");
+    let (file_key, file_variable) = ("database.file", "INBOXD_DATABASE__FILE");
+    let url_or_file = Some("set either url or file");
+    // The error if the two name different databases, and whether they may name the same one.
+    for (first, second, error, may_agree) in [
+        (
+            shell,
+            url_key,
+            Some("DATABASE_URL and database.url are both set: remove one"),
+            true,
+        ),
+        (
+            shell,
+            url_variable,
+            Some("DATABASE_URL and database.url (from INBOXD_DATABASE__URL)"),
+            true,
+        ),
+        (
+            shell,
+            file_key,
+            Some("DATABASE_URL and database.file are"),
+            false,
+        ),
+        (
+            shell,
+            file_variable,
+            Some("DATABASE_URL and database.file (from INBOXD_DATABASE__FILE)"),
+            false,
+        ),
+        (shell, named, Some("DATABASE_URL and [databases]"), false),
+        (url_key, url_variable, None, true),
+        (url_key, file_key, url_or_file, false),
+        (url_key, file_variable, url_or_file, false),
+        (url_key, named, Some("database.url and [databases]"), false),
+        (url_variable, file_key, url_or_file, false),
+        (url_variable, file_variable, url_or_file, false),
+        (url_variable, named, Some("URL) and [databases]"), false),
+        (file_key, file_variable, None, true),
+        (
+            file_key,
+            named,
+            Some("database.file and [databases]"),
+            false,
+        ),
+        (file_variable, named, Some("FILE) and [databases]"), false),
+    ] {
+        let agreeing = load([(first, "one"), (second, "one")]);
+        assert_eq!(agreeing.is_ok(), may_agree, "{first} and {second}");
+
+        let outcome = match load([(first, "one"), (second, "two")]) {
+            Ok(config) => config.targets[0].database.to_string(),
+            Err(error) => format!("{error:#}"),
+        };
+        let expected = error.unwrap_or("database two at h:5432");
+        assert!(
+            outcome.contains(expected),
+            "{first} and {second}: {outcome}"
+        );
+        assert!(
+            !outcome.contains("secret") && !outcome.contains("://"),
+            "{outcome}"
+        );
+    }
 }
 
 #[test]

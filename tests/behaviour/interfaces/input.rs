@@ -93,7 +93,12 @@ async fn no_value_causes_a_panic_or_shows_a_secret() {
             let (before, after) = line.rsplit_once('_').unwrap();
             for value in [next(), format!("\"{}\"", next())] {
                 let file = format!("{before}{value}{after}");
-                check(scenario.inboxd(&["plan"]).config(&file), line, &value).await;
+                let mut program = scenario.inboxd(&["plan"]).config(&file);
+                if line.starts_with("database") {
+                    // The variable would be refused before the setting is used.
+                    program = program.env("DATABASE_URL", "");
+                }
+                check(program, line, &value).await;
             }
         }
     }

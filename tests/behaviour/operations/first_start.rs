@@ -147,6 +147,8 @@ async fn the_quickstart_shows_messages_and_duplicates_and_its_buttons_need_no_to
     std::fs::set_permissions(&folder, Permissions::from_mode(0o755)).unwrap();
     let mut service = inboxd(&nowhere(), &["serve", "--embedded", "--sample-messages"])
         .without_token()
+        // Neither this URL nor DATABASE_URL is used, so they do not conflict.
+        .config("database.url = 'postgres://elsewhere'")
         .env("XDG_DATA_HOME", folder.path())
         .start();
     let status = eventually("messages and fewer duplicates", async || {

@@ -69,6 +69,12 @@ containers:
       - { name: INBOXD_CONFIG, value: /etc/inboxd/inboxd.toml }
       {{- if $values.secretKey }}
       - { name: INBOXD_DATABASE__FILE, value: /run/inboxd/database/url }
+      {{- /* inboxd would refuse to start with an application's DATABASE_URL from extraEnvFrom. */}}
+      {{- $names := list }}
+      {{- range $values.extraEnv }}{{ $names = append $names .name }}{{ end }}
+      {{- if not (has "DATABASE_URL" $names) }}
+      - { name: DATABASE_URL, value: "" }
+      {{- end }}
       {{- end }}
       {{- range $values.databases }}
       - name: INBOXD_DATABASES__{{ upper .name }}__FILE
