@@ -173,8 +173,18 @@ impl Consumer {
     /// and the source has buffers. On Kafka, those take up to 32 MiB, plus librdkafka's
     /// `queued.max.messages.kbytes` (64 MiB) and `fetch.max.bytes` (50 MiB) for each broker. With
     /// records of 500 kB and a stalled handler, we measured 316 MB, or 149 MB with a limit of 4
-    /// MiB. RabbitMQ's client can hold a whole prefetch of messages if their size rises suddenly.
-    /// Headers and keys do not count towards the limit.
+    /// MiB. Headers and keys do not count towards the limit.
+    ///
+    /// This limit hardly helps with a compressed Kafka backlog, because librdkafka limits a fetch
+    /// by its compressed size, and unpacks all of it. With records of 10 kB in 48 partitions, which
+    /// zstd had compressed to a fifteenth, and a slow handler, a debug build peaked at 576 to 703
+    /// MiB, against 209 MiB without compression. Setting `queued.max.messages.kbytes` to 4096
+    /// lowered the peak to 126 MiB, but librdkafka then serves only a few partitions at a time:
+    /// halfway through an uncompressed backlog, 20 of the 48 had not delivered a record.
+    ///
+    /// RabbitMQ's client can hold a whole prefetch of messages if their size rises suddenly. With
+    /// very mixed sizes, a low limit also causes reconnections: we saw 53 in 39 seconds at 4 MiB,
+    /// and one with the default.
     pub fn with_prefetch_bytes(mut self, bytes: usize) -> Self {
         self.settings.demand.prefetch_bytes = bytes.max(1);
         self

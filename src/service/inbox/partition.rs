@@ -67,8 +67,9 @@ impl Partition {
         }
     }
 
-    /// Stands in for lost partitions of which no record is left. Its name is a pattern, such as
-    /// `inbox_*`, which no new partition can take.
+    /// A placeholder for the partitions of `range`, which were lost together with inboxd's record
+    /// of their names. Its name ends in `*`, as in `inbox_*`, so that it cannot clash with the name
+    /// of a real partition.
     pub(crate) fn unrecorded(names: &ObjectNames, range: Range) -> Self {
         let first = match range.from.instant() {
             Some(from) => names.partition(Day::containing(from)),

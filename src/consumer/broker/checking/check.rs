@@ -24,8 +24,8 @@ use crate::consumer::{
 /// How often a running consumer checks the database.
 const CHECK_INTERVAL: Duration = Duration::from_secs(10);
 
-/// The pause after a failed check. It is short, because after a failover each check rids the pool
-/// of a silent connection.
+/// The pause after a failed check. A failover can leave the pool full of connections that no longer
+/// answer, and each failed check closes only one of them, so the pause is short.
 const RECHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Waits until the database is reachable, and checks the inbox's key, columns and privileges.

@@ -30,6 +30,11 @@ use crate::consumer::BoxError;
 /// in each `ack_wait` period. It refuses to use a JetStream consumer that has `max_deliver` set,
 /// because each restart of the process counts towards that limit.
 ///
+/// If several processes share the JetStream consumer, set its `max_ack_pending` to at least the sum
+/// of their [prefetches](super::Consumer::with_prefetch). Otherwise, messages that wait for a retry
+/// can fill that limit. No process then receives a new message, although each reports `Working` and
+/// logs nothing.
+///
 /// The `async-nats` client drops its connection when it receives a header that is not valid UTF-8,
 /// and [`Consumer::run`](super::Consumer::run) then returns an error. Each time that the source
 /// connects, it searches the unacknowledged messages for such a header. If it finds one, its error

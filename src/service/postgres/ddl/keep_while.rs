@@ -1,7 +1,8 @@
 //! The `keep_while` setting keeps an expired partition while one of its rows matches a condition.
 //!
-//! A configured condition is compiled into a function; the copy in the stored policy is never run.
-//! An inbox has one such function, so the condition stored last applies to all inboxd processes.
+//! When an operator sets the condition, inboxd creates a function that evaluates it. Maintenance
+//! runs call that function, and never execute the text in the stored policy. An inbox has only one
+//! such function, so all inboxd processes use the condition that was set last.
 
 use super::grants;
 use crate::service::{

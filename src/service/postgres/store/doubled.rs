@@ -35,8 +35,8 @@ pub(crate) fn cancel_count_sql(inbox: &Inbox) -> Sql {
     )
 }
 
-/// Stores the result of a count, unless a higher one has not been acknowledged yet. The rows of
-/// that one may have expired or been deleted since.
+/// Stores how many messages were processed twice. The number never falls until an operator
+/// acknowledges it, because a later count misses the rows that have expired or been deleted.
 pub(crate) fn save_count_sql(inbox: &Inbox, messages: i64) -> Sql {
     sql!(
         "update inboxd.inboxes set doubled_messages = greatest(doubled_messages, {messages})
