@@ -29,7 +29,8 @@ async fn text_is_wrapped_on_a_terminal_but_json_and_sql_are_not() {
     assert!(redirected.lines().any(|line| line.len() > WIDTH));
 
     let text = on_terminal(&scenario, "inboxd adopt --inbox inbox --dry-run").await;
-    assert!(text.starts_with(&redirected[..20]), "{text}");
+    let opening = redirected.lines().nth(1).unwrap();
+    assert!(text.contains(&opening[..20]), "{text}");
     for line in text.lines().filter(|line| !line.contains('`')) {
         assert!(line.chars().count() <= WIDTH, "{line}");
     }

@@ -10,7 +10,7 @@ use super::{
     arguments::Adopt,
     exit_code, log,
     print::{Output, print_note},
-    texts,
+    printed_commands, texts,
 };
 use crate::service::{
     adopt::{
@@ -20,7 +20,7 @@ use crate::service::{
     health::Snapshot,
     inbox::{PartitionBy, QualifiedName},
     postgres::Database,
-    run::{Context, command::Command, control_schema},
+    run::{Context, control_schema},
 };
 
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
@@ -174,7 +174,7 @@ pub(super) async fn cancel_undo(context: &Context, options: &Adopt) -> Result<()
 fn prepare_adoption(context: &Context, options: &Adopt) -> Adoption {
     let name = options.table.inbox.clone();
     let request = AdoptionRequest {
-        invocation: invocation(),
+        invocation: printed_commands::invocation(&context.database),
         settings: context.scope.settings_for(&name),
         name,
         key: options.key.clone(),
@@ -189,15 +189,6 @@ fn prepare_adoption(context: &Context, options: &Adopt) -> Adoption {
         request,
         began_at: None,
     }
-}
-
-/// The command line of this process.
-fn invocation() -> Command {
-    let mut command = Command::default();
-    for argument in std::env::args_os().skip(1) {
-        command = command.with(format::shell_word(&argument.to_string_lossy()));
-    }
-    command
 }
 
 fn prepare_undo(context: &Context, options: &Adopt) -> Undo {
@@ -290,7 +281,7 @@ fn explain_adoption(adoption: &Adoption, plan: &AdoptionPlan, options: &Adopt) -
 }
 
 fn explain_steps(plan: &AdoptionPlan, options: &Adopt) -> String {
-    let mut text = String::from("\nSteps:\n");
+    let mut text = String::from(printed_commands::STEPS_HEADING);
     for (index, step) in plan.steps.iter().enumerate() {
         text += &format!("  {}.  {}", index + 1, step.title);
         if step.is_exclusive {

@@ -35,6 +35,10 @@ pub(super) struct Arguments {
     #[arg(help_heading = GLOBAL_OPTIONS)]
     pub(super) config: Option<PathBuf>,
 
+    /// Whether `config` comes from the flag, and not from `INBOXD_CONFIG`.
+    #[arg(skip)]
+    pub(super) has_config_flag: bool,
+
     /// The configured database to work on, if there are several. By default, the commands serve,
     /// init, run, plan and status work on all of them.
     #[arg(long, global = true, value_name = "NAME")]
@@ -495,6 +499,21 @@ impl Command {
                 | Self::Message { .. }
                 | Self::Partitions { .. }
         )
+    }
+
+    /// Whether the text of the command begins with a line that names the database and its server.
+    pub(super) fn names_database(&self) -> bool {
+        !self.prints_verbatim()
+            && matches!(
+                self,
+                Self::Init { .. }
+                    | Self::Run(_)
+                    | Self::Plan { .. }
+                    | Self::Status { .. }
+                    | Self::Policy(_)
+                    | Self::Adopt(_)
+                    | Self::Unmanage(_)
+            )
     }
 
     /// Whether a watch that an interrupted adoption has left behind is removed after the command.

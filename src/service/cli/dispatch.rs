@@ -9,13 +9,14 @@ use super::{
     arguments::{Arguments, Command, Serve},
     exit_code, first_look, inbox_commands, log, manual,
     print::{Output, print_text, print_verbatim},
+    printed_commands, texts,
 };
 use crate::service::{
     adopt,
     config::{Config, URL_VARIABLE, Variables},
     error::{Error, ErrorKind},
     format,
-    postgres::Audit,
+    postgres::{Audit, Database},
     run::Context,
     server::{self, InitMode, LocalAccess},
 };
@@ -61,6 +62,8 @@ async fn execute_once(arguments: &Arguments, stop: &CancellationToken) -> Result
     };
     if arguments.json {
         print_verbatim(&output.json)?;
+    } else if matches!(&arguments.command, Command::Adopt(options) if options.sql) {
+        print_verbatim(&printed_commands::complete(&output.text))?;
     } else if arguments.command.prints_verbatim() {
         print_verbatim(&output.text)?;
     } else {
@@ -83,6 +86,13 @@ async fn execute_on_all(arguments: &Arguments, contexts: Vec<Context>) -> Result
         format::list(&names)
     );
 
+    let databases = Vec::from_iter(contexts.iter().map(|context| context.database.clone()));
+    let lists_databases = covers_all && !names.is_empty() && arguments.database.is_none();
+    if !lists_databases && arguments.command.names_database() && !arguments.json {
+        // This comes before any question or change. Output to a full disk must not stop a run.
+        let _ = print_verbatim(&texts::database(&databases[0]));
+    }
+
     let executions = contexts.into_iter().map(|context| {
         let span = context.database.span();
         execute_on_database(arguments, context).instrument(span)
@@ -92,13 +102,31 @@ async fn execute_on_all(arguments: &Arguments, contexts: Vec<Context>) -> Result
         return Ok(None);
     };
 
-    let lists_databases = covers_all && !names.is_empty() && arguments.database.is_none();
     if lists_databases {
-        Output::of_databases(names.into_iter().zip(results)).map(Some)
+        list_databases(&arguments.command, &databases, results).map(Some)
     } else {
         // There is exactly one database here, and its output needs no heading.
         results.pop().transpose()
     }
+}
+
+/// Combines the results of named databases. Each text names its database, as do its commands.
+fn list_databases(
+    command: &Command,
+    databases: &[Database],
+    results: Vec<Result<Output>>,
+) -> Result<Output> {
+    let mut outputs = Vec::new();
+    for (database, result) in databases.iter().zip(results) {
+        let name = database.name.clone().unwrap_or_default();
+        let mut output = result.or_else(Output::of_error)?;
+        if command.names_database() {
+            let text = printed_commands::set_database(&output.text, &name);
+            output.text = texts::database(database) + &text;
+        }
+        outputs.push((name, output));
+    }
+    Output::of_databases(outputs)
 }
 
 /// Executes the command on one database. Returns `None` if it was interrupted.

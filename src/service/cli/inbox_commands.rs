@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use anyhow::{Result, ensure};
 use chrono::{DateTime, TimeDelta, Utc};
-use serde_json::json;
+use serde_json::{Value, json};
 
 use super::{
     adopt_dialog,
@@ -24,7 +24,7 @@ use crate::service::{
     health::{
         Snapshot,
         check::{self, Checker},
-        defect_problem,
+        problem_with_former_policy,
     },
     inbox::Identifier,
     inspect::UnusableTable,
@@ -149,8 +149,9 @@ async fn check_and_record(context: &Context, session: Session) -> Snapshot {
 async fn show_plan(context: &Context, days: Option<u16>) -> Result<Output> {
     let plan = preview::preview(context, days).await?;
     let inboxd = run::command::Command::for_database(&context.database);
-    for UnusableTable { name, defect } in &plan.unusable_tables {
-        let remedy = defect_problem(defect, name, &inboxd)
+    for table in &plan.unusable_tables {
+        let UnusableTable { name, defect, .. } = table;
+        let remedy = problem_with_former_policy(table, &inboxd)
             .remedy
             .unwrap_or_default();
         let is_configured = context.scope.named_tables().contains(name);
@@ -189,7 +190,20 @@ async fn hold_day(context: &Context, partition: &DayOrTable) -> Result<Output> {
     let day = partition.resolve(context).await?;
     let hold = hold::hold(context, day).await?;
     let json = json!({ "inbox": hold.inbox, "day": day, "adopted_table": hold.adopted_table });
-    Output::new(&json, texts::hold(&hold, day))
+    output_with_replaced_reason(json, texts::hold(&hold, day), hold.replaced_reason)
+}
+
+/// Builds the output of a hold or a pause, which names the earlier reason that it has replaced.
+fn output_with_replaced_reason(
+    mut json: Value,
+    mut text: String,
+    replaced_reason: Option<String>,
+) -> Result<Output> {
+    if let Some(reason) = replaced_reason {
+        text += &texts::replaced_reason(&reason);
+        json["replaced_reason"] = reason.into();
+    }
+    Output::new(&json, text)
 }
 
 async fn release_day(context: &Context, partition: &DayOrTable) -> Result<Output> {
@@ -277,6 +291,7 @@ async fn pause(context: &Context, length: Duration, arguments: &Arguments) -> Re
     let end_from_now = |now: DateTime<Utc>| now.checked_add_signed(length).unwrap_or(now);
     let pause::Paused {
         until,
+        replaced_reason,
         shortened_from,
         run_active,
         ..
@@ -300,7 +315,7 @@ async fn pause(context: &Context, length: Duration, arguments: &Arguments) -> Re
         );
     }
     let json = json!({ "until": until, "shortened_from": shortened_from });
-    Output::new(&json, text)
+    output_with_replaced_reason(json, text, replaced_reason)
 }
 
 async fn resume(context: &Context) -> Result<Output> {

@@ -1,6 +1,6 @@
 //! Sets up logging to standard error, as text or as JSON.
 
-use std::io::IsTerminal;
+use std::io::{IsTerminal, Write};
 
 use anyhow::{Result, bail};
 use clap::CommandFactory;
@@ -10,7 +10,10 @@ use tracing_subscriber::{
     prelude::*,
 };
 
-use super::arguments::{Arguments, Command};
+use super::{
+    arguments::{Arguments, Command},
+    printed_commands,
+};
 use crate::service::{
     commands::policy::override_warning,
     config::{Config, LogFormat},
@@ -32,9 +35,25 @@ pub(super) fn start(arguments: &Arguments, config: &Config) -> Result<()> {
     if arguments.json || config.log.format == LogFormat::Json {
         log.json().finish().with(no_secrets).init();
     } else {
-        log.with_target(false).finish().with(no_secrets).init();
+        let log = log.with_target(false).with_writer(|| TextLog);
+        log.finish().with(no_secrets).init();
     }
     Ok(())
+}
+
+/// Writes to standard error, and completes the commands in each event, which arrives in one piece.
+struct TextLog;
+
+impl Write for TextLog {
+    fn write(&mut self, event: &[u8]) -> std::io::Result<usize> {
+        let text = printed_commands::complete(&String::from_utf8_lossy(event));
+        std::io::stderr().write_all(text.as_bytes())?;
+        Ok(event.len())
+    }
+
+    fn flush(&mut self) -> std::io::Result<()> {
+        std::io::stderr().flush()
+    }
 }
 
 /// Whether an event is free of secrets. Libraries can leak them: sqlx warns with a line of

@@ -10,6 +10,7 @@ mod inbox_commands;
 mod log;
 mod manual;
 mod print;
+mod printed_commands;
 mod program;
 mod sample_messages;
 mod signals;

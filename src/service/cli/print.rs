@@ -10,7 +10,7 @@ use anyhow::{Context as _, Result};
 use serde::Serialize;
 use serde_json::{Map, json};
 
-use super::{exit_code, wrap};
+use super::{exit_code, printed_commands, wrap};
 use crate::service::format;
 
 /// The result of a command, as JSON and as text. The flag `--json` chooses which is printed.
@@ -30,11 +30,7 @@ impl Output {
     }
 
     /// Combines the results for several databases. The worst comes first, and gives the exit code.
-    pub(super) fn of_databases(all: impl Iterator<Item = (String, Result<Self>)>) -> Result<Self> {
-        let mut outputs = Vec::new();
-        for (name, result) in all {
-            outputs.push((name, result.or_else(Self::of_error)?));
-        }
+    pub(super) fn of_databases(mut outputs: Vec<(String, Self)>) -> Result<Self> {
         outputs.sort_by_key(|(name, output)| (Reverse(output.exit_code), name.clone()));
 
         let mut json = Map::new();
@@ -51,7 +47,7 @@ impl Output {
     }
 
     /// Turns the error of one database into an output, so that it is listed with the others.
-    fn of_error(error: anyhow::Error) -> Result<Self> {
+    pub(super) fn of_error(error: anyhow::Error) -> Result<Self> {
         let message = format!("{error:#}");
         let mut output = Self::new(&json!({ "error": message }), format!("ERROR {message}"))?;
         output.exit_code = exit_code::ERROR;
@@ -94,13 +90,13 @@ pub(super) fn print_json_error(message: &str) {
 /// Prints a line to standard error. Write errors are ignored, so they cannot abort the command.
 pub(super) fn print_note(text: impl Display) {
     let mut stderr = std::io::stderr();
-    let text = wrapped_for(&stderr, &text.to_string());
+    let text = prepared_for(&stderr, &text.to_string());
     let _ = writeln!(stderr, "{text}");
 }
 
 /// Prints a result that people read to standard output.
 pub(super) fn print_text(text: &str) -> Result<()> {
-    print_verbatim(&wrapped_for(&std::io::stdout(), text))
+    print_verbatim(&prepared_for(&std::io::stdout(), text))
 }
 
 /// The number of columns of standard output. `None` if it is redirected.
@@ -108,12 +104,14 @@ pub(super) fn terminal_width() -> Option<usize> {
     std::io::stdout().is_terminal().then(textwrap::termwidth)
 }
 
-/// Redirected output is not wrapped, so that `grep` and log collectors get whole lines.
-fn wrapped_for(stream: &impl IsTerminal, text: &str) -> String {
+/// Completes the commands in a text, and wraps it. Redirected output is not wrapped, so that `grep`
+/// and log collectors get whole lines.
+fn prepared_for(stream: &impl IsTerminal, text: &str) -> String {
+    let text = printed_commands::complete(text);
     if stream.is_terminal() {
-        wrap::for_terminal(text)
+        wrap::for_terminal(&text)
     } else {
-        text.to_owned()
+        text
     }
 }
 

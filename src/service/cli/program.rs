@@ -3,13 +3,13 @@
 use std::process::ExitCode;
 
 use anyhow::{Context as _, Result};
-use clap::{CommandFactory, FromArgMatches, error::ContextValue};
+use clap::{CommandFactory, FromArgMatches, error::ContextValue, parser::ValueSource};
 
 use super::{
     arguments::{Arguments, Command},
     dispatch, exit_code,
     print::{print_json_error, print_note},
-    signals, usage_tips,
+    printed_commands, signals, usage_tips,
 };
 use crate::service::{config::redact, postgres::wait_for_connections_to_end};
 
@@ -20,6 +20,7 @@ pub fn main() -> ExitCode {
         Ok(arguments) => arguments,
         Err(error) => return show_usage(error),
     };
+    printed_commands::remember_options(&arguments);
     match execute(&arguments) {
         Ok(code) => ExitCode::from(code),
         Err(error) => show_error(&error, &arguments),
@@ -59,7 +60,10 @@ fn parse_arguments() -> Result<Arguments, clap::Error> {
         .mut_args(configure_variable)
         .mut_subcommands(|command| command.mut_args(configure_variable))
         .try_get_matches()?;
-    Arguments::from_arg_matches(&matches)
+    Ok(Arguments {
+        has_config_flag: matches.value_source("config") == Some(ValueSource::CommandLine),
+        ..Arguments::from_arg_matches(&matches)?
+    })
 }
 
 /// Configures the environment variable of a flag. An empty one counts as unset, because Compose and

@@ -21,7 +21,7 @@ use crate::service::{
     inbox::{Day, Inbox, PartitionBy, QualifiedName},
     inspect,
     postgres::{
-        Event, RunRecord, StepRecord,
+        Database, Event, RunRecord, StepRecord,
         ddl::default_table::{NO_CONFLICT_TARGET, example_insert_sql},
         messages::Message,
         store::runs::StepOutcome,
@@ -36,6 +36,11 @@ const SETTING_WIDTH: usize = 18;
 
 /// The width of the column with an event's level: that of `warning`.
 const LEVEL_WIDTH: usize = 7;
+
+/// The line that tells the operator which database a command works on.
+pub(super) fn database(database: &Database) -> String {
+    format!("Using {database}.\n")
+}
 
 /// The hint that `inboxd init` prints at its end, with an insert statement to try.
 pub(super) fn first_insert(inbox: &Inbox) -> String {
@@ -204,6 +209,15 @@ pub(super) fn hold(hold: &Hold, day: Day) -> String {
         "{kept} If one of the held messages is delivered again, its row still moves to \
          today's partition, which the hold does not cover."
     )
+}
+
+/// The line that names the earlier reason for a hold or a pause, unless it may have a password.
+pub(super) fn replaced_reason(reason: &str) -> String {
+    let marks = ["postgres://", "postgresql://", "password="];
+    let may_have_password = marks.iter().any(|mark| reason.contains(mark));
+    let shown = if may_have_password { "…" } else { reason };
+    // The reason is untrusted, and this format escapes its control characters.
+    format!("\nYour reason replaces the earlier one, which was {shown:?}.")
 }
 
 /// Formats the confirmation of `inboxd unmanage`.

@@ -22,6 +22,9 @@ pub(crate) struct Hold {
     pub(crate) inbox: QualifiedName,
     /// The adopted table, if the day is part of it. The hold then keeps all of that table.
     pub(crate) adopted_table: Option<QualifiedName>,
+    pub(crate) reason: String,
+    /// The reason of an earlier hold on the day, if the new reason has replaced it.
+    pub(crate) replaced_reason: Option<String>,
 }
 
 /// Keeps a day's partition until it is released. Fails if inboxd would not remove that partition.
@@ -31,16 +34,22 @@ pub(crate) async fn hold(context: &Context, day: Day) -> Result<Hold> {
     let now = catalog::server_state(&mut session).await?.now;
 
     let mut statements = Vec::new();
-    let mut adopted_table = None;
+    let mut hold = Hold {
+        inbox: name.clone(),
+        adopted_table: None,
+        reason: String::new(),
+        replaced_reason: None,
+    };
     for (partition, mut marker) in marked_partitions(&inbox, day) {
         // Only an adopted table has no lower bound.
         let is_adopted = partition.range.from == Bound::Min;
         if is_adopted {
             require_plausible_day(partition, day)?;
-            adopted_table = Some(partition.name.clone());
+            hold.adopted_table = Some(partition.name.clone());
         }
-        let reason = context.audit.reason.clone().unwrap_or_default();
-        marker.holds.insert(day, reason);
+        let reason = marker.holds.entry(day).or_default();
+        hold.replaced_reason = context.audit.replace_reason(reason);
+        hold.reason = reason.clone();
         statements.extend(change_holds_sql(&inbox, partition, &marker, now));
     }
     if statements.is_empty() {
@@ -52,10 +61,7 @@ pub(crate) async fn hold(context: &Context, day: Day) -> Result<Hold> {
 
     statements.push(context.event_sql(Some(name), format!("hold {name} {day}")));
     session.execute_as(&inbox.parent.owner, statements).await?;
-    Ok(Hold {
-        inbox: name.clone(),
-        adopted_table,
-    })
+    Ok(hold)
 }
 
 /// Ends the hold on a day and restarts its `removal_delay`. Returns the name of the inbox.

@@ -237,7 +237,7 @@ fn consumer_grants_sql(inbox: &Inbox, scope: &Scope) -> Vec<Script> {
 
 /// `init` creates a table only if it does not exist. Any other table needs an adoption.
 fn require_missing(table: &UnusableTable) -> Result<()> {
-    let UnusableTable { name, defect } = table;
+    let UnusableTable { name, defect, .. } = table;
     if *defect == Defect::NoTable {
         return Ok(());
     }

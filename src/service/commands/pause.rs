@@ -23,6 +23,9 @@ pub(crate) struct Paused {
     /// The time at which maintenance resumes automatically.
     pub(crate) until: DateTime<Utc>,
     pub(crate) reason: String,
+    /// The reason of an earlier pause. It is present only if the new reason has replaced it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) replaced_reason: Option<String>,
     /// The end of a longer pause that this one has replaced, or `null`.
     pub(crate) shortened_from: Option<DateTime<Utc>>,
     /// Whether a maintenance run is still active, and may send DDL statements until it ends. To
@@ -47,7 +50,9 @@ pub(crate) async fn pause(
 
     require_valid_end(until, &inboxes, now)?;
 
-    let reason = context.audit.reason.clone().unwrap_or_default();
+    let earlier_end = earlier.as_ref().map(|pause| pause.until);
+    let mut reason = earlier.map(|pause| pause.reason).unwrap_or_default();
+    let replaced_reason = context.audit.replace_reason(&mut reason);
     let statements = vec![
         pause::save_sql(&Pause {
             until,
@@ -64,7 +69,8 @@ pub(crate) async fn pause(
     Ok(Paused {
         until,
         reason,
-        shortened_from: earlier.map(|pause| pause.until).filter(|end| *end > until),
+        replaced_reason,
+        shortened_from: earlier_end.filter(|end| *end > until),
         run_active,
     })
 }

@@ -12,7 +12,7 @@ use crate::service::{
     inbox::{Inbox, InvalidSetting, Partition, PartitionBy, Policy, QualifiedName, Settings},
     plan::{Action, Conditions, plan},
     postgres::{Session, change_policy},
-    run::Context,
+    run::{Context, command::Command},
 };
 
 /// The policy of one inbox, after the command.
@@ -26,9 +26,9 @@ pub(crate) struct InboxPolicy {
     pub(crate) change: Option<String>,
     /// What a new retention period means for the ids that a UUIDv7 inbox accepts.
     pub(crate) accepted_ids: Option<String>,
-    /// Whether the command lets more data go.
+    /// The warning that the command lets more data go, if it does.
     #[serde(skip)]
-    pub(crate) is_loosened: bool,
+    pub(crate) loosening_warning: Option<String>,
     /// The warning about the roles that the command has taken out of `consumer_roles`, if any.
     #[serde(skip)]
     pub(crate) former_roles_warning: Option<String>,
@@ -46,7 +46,7 @@ impl InboxPolicy {
             inbox: inbox.name().clone(),
             partition_by: inbox.partition_by,
             pending_change: configured.pending_change(&policy),
-            is_loosened: false,
+            loosening_warning: None,
             former_roles_warning: None,
             policy,
             change: None,
@@ -57,9 +57,7 @@ impl InboxPolicy {
     /// What the operator has to know about this policy. A warning's second line says what to do.
     pub(crate) fn warnings(&self) -> Vec<String> {
         let mut warnings = Vec::new();
-        if self.is_loosened {
-            warnings.push(loosening_warning(&self.policy));
-        }
+        warnings.extend(self.loosening_warning.clone());
         warnings.extend(self.former_roles_warning.clone());
         warnings.extend(self.pending_change.as_deref().map(override_warning));
         warnings
@@ -67,13 +65,15 @@ impl InboxPolicy {
 }
 
 /// The warning that this policy keeps less data than the one that it has replaced.
-fn loosening_warning(policy: &Policy) -> String {
+fn loosening_warning(policy: &Policy, inboxd: &Command) -> String {
     format!(
         "This policy keeps less data than the previous one. The affected partitions can be removed \
          after the removal delay of {}.\n\
-         Run `inboxd status` to see which data will be lost, and how to revert the change. If you \
-         need more time, run `inboxd pause --for 1h` first.",
-        format::duration(policy.removal_delay)
+         Run {} to see which data will be lost, and how to revert the change. If you need more \
+         time, run {} first.",
+        format::duration(policy.removal_delay),
+        inboxd.with("status"),
+        inboxd.with("pause --for 1h")
     )
 }
 
@@ -164,8 +164,10 @@ async fn change_inbox(
     let now = clock::now();
     let changed = change_policy::preview(inbox, settings, now);
     let has_restarted_delay = changed.stored.loosening != inbox.stored.loosening;
+    let is_loosened = has_restarted_delay && !changed.safeguards_given_up().is_empty();
+    let inboxd = Command::for_database(&context.database);
     Ok(InboxPolicy {
-        is_loosened: has_restarted_delay && !changed.safeguards_given_up().is_empty(),
+        loosening_warning: is_loosened.then(|| loosening_warning(changed.policy(), &inboxd)),
         former_roles_warning: change_policy::former_roles_warning(inbox, settings),
         change,
         accepted_ids: effect_on_accepted_ids(inbox, &changed, now),

@@ -71,7 +71,7 @@ struct Version {
 pub(crate) async fn check_once(context: &Context) -> Snapshot {
     match context.database.connect().await {
         Ok(session) => Checker::for_one_check(session).snapshot(context).await,
-        Err(error) => mark_unreadable(Snapshot::default(), &error),
+        Err(error) => mark_unreadable(Snapshot::default(), &error, context),
     }
 }
 
@@ -113,7 +113,7 @@ impl Checker {
     pub(crate) async fn snapshot(&mut self, context: &Context) -> Snapshot {
         match self.check(context).await {
             Ok(checked) => checked.snapshot,
-            Err(error) => mark_unreadable(Snapshot::default(), &error),
+            Err(error) => mark_unreadable(Snapshot::default(), &error, context),
         }
     }
 
@@ -321,8 +321,9 @@ impl Version {
 }
 
 /// Marks the last snapshot as stale and failing, because the database could not be read.
-pub(crate) fn mark_unreadable(mut last: Snapshot, error: &Error) -> Snapshot {
-    let mut problem = connections::unreadable_database_problem(error);
+pub(crate) fn mark_unreadable(mut last: Snapshot, error: &Error, context: &Context) -> Snapshot {
+    let inboxd = Command::for_database(&context.database);
+    let mut problem = connections::unreadable_database_problem(error, &inboxd);
     problem.since = clock::now();
 
     for inbox in &mut last.inboxes {

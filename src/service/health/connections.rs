@@ -4,6 +4,7 @@ use super::{Problem, ProblemKind, Status, problem};
 use crate::service::{
     error::{Error, ErrorKind},
     postgres::{OpenProblem, catalog::Connections},
+    run::command::Command,
 };
 
 /// A server is short of connections if fewer than this many are free: runs take up to four.
@@ -49,9 +50,9 @@ fn needed_free(allowed: u64, open: &[OpenProblem]) -> u64 {
 
 /// The problem of a database that a health check cannot read. Each cause has a title of its own,
 /// because the webhook posts when a title changes, and `/healthz` shows nothing else.
-pub(super) fn unreadable_database_problem(error: &Error) -> Problem {
+pub(super) fn unreadable_database_problem(error: &Error, inboxd: &Command) -> Problem {
     let title = match error.kind {
-        ErrorKind::NewDatabase => return Problem::new_database(),
+        ErrorKind::NewDatabase => return Problem::new_database(inboxd),
         ErrorKind::Unreachable => "The database cannot be reached",
         ErrorKind::NoUrl => "The URL of the database cannot be read",
         ErrorKind::TlsFailed => "The TLS connection to the database fails",

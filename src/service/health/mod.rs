@@ -28,6 +28,6 @@ pub(crate) use self::{
     inbox_view::{InboxView, Measure, NO_COUNTS},
     partition_view::{PartitionState, PartitionView},
     problem::{Problem, ProblemKind, Status},
-    remedies::defect_problem,
+    remedies::problem_with_former_policy,
     snapshot::Snapshot,
 };

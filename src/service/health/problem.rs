@@ -10,6 +10,7 @@ use crate::service::{
     history,
     inbox::QualifiedName,
     postgres::{Level, OpenProblem},
+    run::command::Command,
 };
 
 const NEW_DATABASE: &str = "This database has no inbox yet";
@@ -179,11 +180,12 @@ impl Problem {
     }
 
     /// The problem of a database in which neither `init` nor `adopt` has run.
-    pub(super) fn new_database() -> Self {
-        Self::failing(ProblemKind::Database, NEW_DATABASE).remedy(
-            "To create one, run `inboxd init`. To convert an existing table, begin with \
-             `inboxd adopt --inbox TABLE --dry-run`.",
-        )
+    pub(super) fn new_database(inboxd: &Command) -> Self {
+        Self::failing(ProblemKind::Database, NEW_DATABASE).remedy(format!(
+            "To create one, run {}. To convert an existing table, begin with {}.",
+            inboxd.with("init"),
+            inboxd.with("adopt --inbox TABLE --dry-run")
+        ))
     }
 
     pub(crate) fn is_new_database(&self) -> bool {

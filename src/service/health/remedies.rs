@@ -8,8 +8,8 @@
 use super::{Problem, ProblemKind as Kind, Status};
 use crate::service::{
     format,
-    inbox::{Defect, Identifier, Inbox, MissingAccess, QualifiedName, TableObject},
-    inspect::SubscriberRisk,
+    inbox::{Defect, Identifier, Inbox, MissingAccess, Policy, QualifiedName, TableObject},
+    inspect::{SubscriberRisk, UnusableTable},
     postgres::{Sql, remedy_sql},
     run::command::Command,
 };
@@ -18,7 +18,7 @@ const IN_CONSUMER: &str = "Any logic that you still need belongs in the consumer
 const USE_NEWEST: &str = "Use the newest version of inboxd that has been used with this database.";
 
 /// Returns the problem that reports a defect. Its remedy has the SQL first, and then the advice.
-pub(crate) fn defect_problem(defect: &Defect, inbox: &QualifiedName, inboxd: &Command) -> Problem {
+pub(super) fn defect_problem(defect: &Defect, inbox: &QualifiedName, inboxd: &Command) -> Problem {
     let (severity, kind) = severity_and_kind(defect);
     let problem = Problem::new(kind, severity, defect).detail(consequence(defect));
 
@@ -34,6 +34,45 @@ pub(crate) fn defect_problem(defect: &Defect, inbox: &QualifiedName, inboxd: &Co
     } else {
         problem.remedy(sentences.join(" "))
     }
+}
+
+/// Like [`defect_problem`]. If the remedy is to adopt the table again, it states the former policy.
+pub(crate) fn problem_with_former_policy(table: &UnusableTable, inboxd: &Command) -> Problem {
+    let mut problem = defect_problem(&table.defect, &table.name, inboxd);
+    let needs_adoption = matches!(
+        table.defect,
+        Defect::NoTable
+            | Defect::NotManaged
+            | Defect::OtherPartitionKey(_)
+            | Defect::TakenOverByCitus(_)
+    );
+    if needs_adoption
+        && let Some(policy) = &table.former_policy
+        && let Some(remedy) = &mut problem.remedy
+    {
+        *remedy += &format!(" {}", describe_former_policy(&table.name, policy));
+    }
+    problem
+}
+
+/// States the settings that decide which rows are kept. Other roles can edit the copy of a policy,
+/// so its condition, roles and schema are left out: an operator might paste them into a command.
+fn describe_former_policy(inbox: &QualifiedName, policy: &Policy) -> String {
+    let retention = policy
+        .retention
+        .map_or("unknown".into(), format::duration_argument);
+    let keep_while = match policy.keep_while {
+        Some(_) => {
+            "It also had a keep_while condition, which you must supply again with --keep-while"
+        }
+        None => "It had no keep_while condition",
+    };
+    format!(
+        "The former policy of {inbox} is recorded as retention = {retention}, removal_delay = {} \
+         and on_expiry = {}. {keep_while}.",
+        format::duration_argument(policy.removal_delay),
+        policy.on_expiry
+    )
 }
 
 fn severity_and_kind(defect: &Defect) -> (Status, Kind) {
@@ -198,15 +237,15 @@ fn advice(defect: &Defect, inbox: &QualifiedName, inboxd: &Command) -> Option<St
             "If the table was renamed, restore its old name, or change the name in inboxd's \
              settings. To create the table with the default columns, run {}, with the same \
              --partition-by and --consumer-roles as before. If it needs other columns, create it \
-             yourself, and adopt it with its former policy, including --retention. If it was \
-             dropped on purpose, run {unmanage}.",
+             yourself, and adopt it with its former policy. If it was dropped on purpose, run \
+             {unmanage}.",
             inboxd.with("init").with_inbox(inbox)
         ),
         Defect::NotManaged | Defect::OtherPartitionKey(_) => format!(
             "Correct inboxd's settings, or run {} to check whether the table can be converted into \
-             an inbox. If a tool such as Citus's alter_distributed_table has created it anew, \
-             adopt it with its former policy and restore its retention holds. If the table is \
-             meant to be an ordinary table, run {unmanage}.",
+             an inbox. If it was created anew, by hand or by a tool such as Citus's \
+             alter_distributed_table, adopt it with its former policy and restore its retention \
+             holds. If the table is meant to be an ordinary table, run {unmanage}.",
             inboxd.with("adopt --dry-run").with_inbox(inbox)
         ),
         Defect::Unreadable(_) => {

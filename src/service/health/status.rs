@@ -99,7 +99,7 @@ pub(super) fn judge(evidence: &Evidence, inboxd: &Command) -> Vec<Problem> {
 /// A table that is missing or unmanaged may be a mistake in the settings, so the problem names the
 /// inboxes that the operator may have meant.
 fn unusable_table_problem(table: &UnusableTable, inboxes: &[Inbox], inboxd: &Command) -> Problem {
-    let problem = remedies::defect_problem(&table.defect, &table.name, inboxd);
+    let problem = remedies::problem_with_former_policy(table, inboxd);
     if inboxes.is_empty() || !matches!(table.defect, Defect::NoTable | Defect::NotManaged) {
         return problem;
     }

@@ -55,11 +55,16 @@ impl Discovered {
     fn add_missing_tables<'a>(&mut self, expected: impl Iterator<Item = &'a QualifiedName>) {
         for name in expected {
             if !self.has_table(name) {
-                self.unusable_tables.push(UnusableTable {
-                    name: name.clone(),
-                    defect: Defect::NoTable,
-                });
+                self.unusable_tables
+                    .push(UnusableTable::new(name.clone(), Defect::NoTable));
             }
+        }
+    }
+
+    fn add_former_policies(&mut self, copies: &[StoredPolicy]) {
+        for table in &mut self.unusable_tables {
+            let copy = copies.iter().find(|copy| copy.table == table.name);
+            table.former_policy = copy.map(|copy| copy.policy.clone());
         }
     }
 
@@ -73,6 +78,18 @@ impl Discovered {
 pub(crate) struct UnusableTable {
     pub(crate) name: QualifiedName,
     pub(crate) defect: Defect,
+    /// The copy in the schema `inboxd` of the policy that an inbox with this name last had.
+    pub(crate) former_policy: Option<Policy>,
+}
+
+impl UnusableTable {
+    pub(crate) fn new(name: QualifiedName, defect: Defect) -> Self {
+        Self {
+            name,
+            defect,
+            former_policy: None,
+        }
+    }
 }
 
 /// Decides which tables are inboxes, by these rules. `named` has the tables that the operator has
@@ -105,6 +122,7 @@ pub(crate) fn discover(
         .map(|table| table.name.clone())
         .collect();
 
+    let copies = remembered.inboxes.clone();
     let mut found = Discovered::default();
     for table in tables {
         if !is_known_or_trusted(&table, &remembered, named) {
@@ -116,7 +134,7 @@ pub(crate) fn discover(
         // An empty copy under a renamed inbox's old name has a policy that looks like its own.
         if found.has_id(stored.id) && table.partition_relations.is_empty() {
             let defect = Defect::NotManaged;
-            found.unusable_tables.push(UnusableTable { name, defect });
+            found.unusable_tables.push(UnusableTable::new(name, defect));
             continue;
         }
         // A copied table needs an id of its own. A replaced table gets one too, so that its old
@@ -132,13 +150,14 @@ pub(crate) fn discover(
         let configured = Safeguards::of_settings(&scope.settings_for(&name));
         match assemble_inbox(table, stored, configured, &detached, rows, is_recorded, now) {
             Ok(inbox) => found.inboxes.push(Inbox { doubled, ..inbox }),
-            Err(defect) => found.unusable_tables.push(UnusableTable { name, defect }),
+            Err(defect) => found.unusable_tables.push(UnusableTable::new(name, defect)),
         }
     }
 
     found.unusable_tables.extend(unreadable);
     let unmatched = remembered.inboxes.iter().map(|copy| &copy.table);
     found.add_missing_tables(named.iter().chain(unmatched));
+    found.add_former_policies(&copies);
     found.inboxes.sort_by(|a, b| a.name().cmp(b.name()));
     found
 }

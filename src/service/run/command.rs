@@ -4,7 +4,7 @@ use std::fmt;
 
 use crate::service::{format, inbox::QualifiedName, postgres::Database};
 
-/// A command line. It is displayed in backticks.
+/// A command line. It is displayed in backticks. `--config` is added only when the text is printed.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Command {
     arguments: Vec<String>,

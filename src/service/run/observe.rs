@@ -184,7 +184,7 @@ impl Observation {
             return Ok(());
         }
         let message = match (self.unusable_tables.first(), &scope.only) {
-            (Some(UnusableTable { name, defect }), _) => format!("{name}: {defect}"),
+            (Some(UnusableTable { name, defect, .. }), _) => format!("{name}: {defect}"),
             (None, Some(name)) => {
                 format!("{name} is not an inbox. Run `inboxd status` to list the inboxes")
             }

@@ -178,7 +178,7 @@ impl Observer {
                 self.add_scheduler_problems(&mut snapshot);
                 snapshot
             }
-            Err(error) => mark_unreadable(self.last_snapshot(), &error),
+            Err(error) => mark_unreadable(self.last_snapshot(), &error, &self.context),
         };
         let paused_until = snapshot.paused.as_ref().map(|pause| pause.until);
         snapshot.schedule = Some(self.cron.to_string());

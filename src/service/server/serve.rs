@@ -45,7 +45,9 @@ pub(crate) async fn serve(
         .map(WebhookClient::new)
         .transpose()?;
     let listener = bind(config.http.listen).await?;
+    let targets = Vec::from_iter(contexts.iter().map(|context| context.database.to_string()));
     tracing::info!(
+        databases = targets.join("; "),
         http = %listener.local_addr()?,
         schedule = %config.schedule.cron,
         "the service has started"

@@ -196,7 +196,8 @@ async fn the_dry_run_opens_with_the_conflict_target_the_recommendation_and_the_a
         "Reasons for the recommendation",
     ];
     let places = parts.map(|part| text.find(part).unwrap_or_else(|| panic!("{part}: {text}")));
-    assert!(places[0] == 0 && places.is_sorted(), "{text}");
+    let second_line = text.find('\n').unwrap() + 1;
+    assert!(places[0] == second_line && places.is_sorted(), "{text}");
 
     for (change, answer, remedy) in [
         (

@@ -478,7 +478,7 @@ async fn batches_with_pauses_are_refused_with_a_conflict_target_and_adopted_with
     for part_of_dry_run in ["Good to know", "Recommendation", "Steps:", "WARNING"] {
         assert!(!text.contains(part_of_dry_run), "{text}");
     }
-    assert!(text.lines().count() <= 25, "{text}");
+    assert!(text.lines().count() <= 26, "{text}");
     assert!(
         text.contains("`inboxd adopt --undo --inbox public.inbox`"),
         "{text}"

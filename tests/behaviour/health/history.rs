@@ -184,7 +184,7 @@ async fn the_api_changes_a_policy_and_unmanages_and_shows_who_did() {
         ["policy", "admin", "audit"]
     );
     let table = scenario.ok(&["status"]).await.stdout;
-    let [_, row, _last_run] = Vec::from_iter(table.lines()).try_into().unwrap();
+    let [_database, _header, row, _last_run] = Vec::from_iter(table.lines()).try_into().unwrap();
     let mut cells = Vec::from_iter(
         row.split("  ")
             .map(str::trim)

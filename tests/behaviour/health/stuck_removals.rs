@@ -111,7 +111,7 @@ async fn the_cron_line_of_the_docs_reports_a_foreign_key_which_fails_the_run_aft
     let line = page
         .lines()
         .find_map(|line| line.strip_prefix("5 0 * * * "));
-    let script = format!("set +e; {}", line.unwrap());
+    let script = format!("set +e; exec 2>&1; {}", line.unwrap());
     let scenario = first_partition_due(UUIDV7).await;
     let mail = async || String::from_utf8(scenario.shell(&script, &[]).await.stdout).unwrap();
 
@@ -119,9 +119,9 @@ async fn the_cron_line_of_the_docs_reports_a_foreign_key_which_fails_the_run_aft
         .app
         .execute("create table orders (id uuid references inbox)")
         .await;
-    assert!(mail().await.starts_with("WARNING inbox: a foreign key"));
+    assert!(mail().await.contains("\nWARNING inbox: a foreign key"));
     scenario.skip_days(7);
-    assert!(mail().await.starts_with("FAILING inbox: a foreign key"));
+    assert!(mail().await.contains("\nFAILING inbox: a foreign key"));
     assert_eq!(scenario.inboxd(&["run"]).run().await.code, Some(1));
     scenario.ok(&["init"]).await;
 

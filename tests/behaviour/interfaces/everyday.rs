@@ -138,7 +138,7 @@ async fn the_policy_is_read_where_it_is_changed_and_its_values_go_both_ways() {
 
     let printed = scenario.ok(&["policy"]).await.stdout;
     let mut arguments = vec!["policy".to_owned()];
-    for line in printed.lines().skip(1).filter(|line| !line.ends_with('-')) {
+    for line in printed.lines().skip(2).filter(|line| !line.ends_with('-')) {
         let (name, value) = line.trim().split_once(' ').unwrap();
         arguments.push(format!("--{}={}", name.replace('_', "-"), value.trim()));
     }

@@ -51,13 +51,13 @@ async fn the_status_tells_an_empty_database_from_one_that_has_lost_its_schema() 
     let database = database().await;
     let empty = inboxd(&database, &["status"]).run().await;
     assert_eq!(empty.code, Some(2));
-    let start = "This database has no inbox yet.\nTo create one, run `inboxd init`";
-    assert!(empty.stdout.starts_with(start), "{empty:?}");
+    let text = "\nThis database has no inbox yet.\nTo create one, run `inboxd init`";
+    assert!(empty.stdout.contains(text), "{empty:?}");
 
     inboxd(&database, &["init"]).run().await.success();
     database.execute("drop schema inboxd cascade").await;
     let damaged = inboxd(&database, &["status"]).run().await;
-    assert!(damaged.stdout.starts_with("FAILING"), "{damaged:?}");
+    assert!(damaged.stdout.contains("\nFAILING"), "{damaged:?}");
 }
 
 #[tokio::test]
@@ -98,8 +98,8 @@ async fn the_dry_run_of_adopt_states_the_actual_key_and_lock_timeout() {
     let program = scenario.inboxd(&["adopt", "--inbox=inbox", "--dry-run"]);
     let output = program.config("schedule.lock_timeout = '3s'").run().await;
     let text = output.success().stdout;
-    let first_line = text.lines().next().unwrap();
-    assert!(first_line.contains("`on conflict (topic, id)`"), "{text}");
+    let opening = text.lines().nth(1).unwrap();
+    assert!(opening.contains("`on conflict (topic, id)`"), "{text}");
     assert!(text.contains("for up to 3000 ms"), "{text}");
 }
 

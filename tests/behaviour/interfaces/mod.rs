@@ -7,3 +7,4 @@ mod first_hour;
 mod http;
 mod input;
 mod web_ui;
+mod wrong_database;

@@ -34,7 +34,10 @@ async fn a_command_covers_all_databases_or_asks_for_one() {
     let output = run(&["run"]).await;
     assert_eq!(output.code, Some(1));
     assert!(
-        output.stdout.starts_with("== shard_001 ==\nERROR connect"),
+        output
+            .stdout
+            .starts_with("== shard_001 ==\nUsing shard_001 (database ")
+            && output.stdout.contains(").\nERROR connect"),
         "{output:?}"
     );
     assert!(

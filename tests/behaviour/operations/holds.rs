@@ -22,6 +22,41 @@ async fn a_released_partition_is_removed_after_a_whole_removal_delay() {
 }
 
 #[tokio::test]
+async fn a_second_hold_or_pause_keeps_the_reason_or_names_the_one_that_it_replaces() {
+    let scenario = Scenario::inbox().await;
+    for command in [HOLD, PAUSE] {
+        let run = async |flags: &[&str]| scenario.ok(&[command, flags].concat()).await;
+        for flags in [&["--reason=audit"][..], &[], &["--reason=audit"]] {
+            let text = run(flags).await.stdout;
+            assert!(!text.contains("replaces"), "{text}");
+            let status = scenario.inboxd(&["status", "--json"]).run().await.json();
+            let reason = match command {
+                HOLD => &status["inboxes"][0]["holds"][FIRST_DAY],
+                _ => &status["paused"]["reason"],
+            };
+            assert_eq!(reason, "audit", "{command:?} {flags:?}");
+        }
+        let text = run(&["--reason=lawsuit"]).await.stdout;
+        assert!(text.contains(r#"earlier one, which was "audit""#), "{text}");
+        let json = run(&["--reason=appeal", "--json"]).await.json();
+        assert_eq!(json["replaced_reason"], "lawsuit");
+    }
+
+    let service = scenario.serve().await;
+    let hold = format!("/v1/inboxes/inbox/partitions/{FIRST_DAY}/hold");
+    for (query, expected) in [
+        ("", json!({ "reason": "appeal" })),
+        (
+            "?reason=new",
+            json!({ "reason": "new", "replaced_reason": "appeal" }),
+        ),
+    ] {
+        let response = service.send("PUT", &format!("{hold}{query}")).await;
+        assert_eq!(response.json::<Value>().await.unwrap(), expected);
+    }
+}
+
+#[tokio::test]
 async fn a_paused_run_changes_nothing() {
     let scenario = Scenario::first_partition_due().await;
     scenario.ok(PAUSE).await;

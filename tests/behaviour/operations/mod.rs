@@ -6,6 +6,7 @@ mod connection_slots;
 mod connections;
 mod costs;
 mod databases;
+mod dropped_tables;
 mod expired_partitions;
 mod first_start;
 mod full_disk;

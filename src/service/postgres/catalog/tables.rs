@@ -66,7 +66,7 @@ pub(crate) async fn find_table(
 ) -> Result<Option<Parent>> {
     let mut found = read_tables(session, std::slice::from_ref(name), Extent::OnlyNames).await?;
     match found.unreadable.pop() {
-        Some(UnusableTable { name, defect }) => Err(Error::bug(format!("{name}: {defect}"))),
+        Some(UnusableTable { name, defect, .. }) => Err(Error::bug(format!("{name}: {defect}"))),
         None => Ok(found.tables.pop()),
     }
 }
@@ -141,10 +141,10 @@ impl Rows {
                         take_rows_of(&mut self.exhausted_sequences, table.oid);
                     tables.push(table);
                 }
-                Err(error) => unreadable.push(UnusableTable {
-                    name: QualifiedName::deserialize(&facts["name"]).unwrap_or_default(),
-                    defect: Defect::Unreadable(error.to_string()),
-                }),
+                Err(error) => unreadable.push(UnusableTable::new(
+                    QualifiedName::deserialize(&facts["name"]).unwrap_or_default(),
+                    Defect::Unreadable(error.to_string()),
+                )),
             }
         }
         Candidates {

@@ -84,6 +84,13 @@ impl Audit {
             reason: reason.filter(|reason| !reason.is_empty()),
         }
     }
+
+    /// Updates the `stored` reason of a hold or a pause, which stays unless a new one was given.
+    /// Returns the reason that is lost, if any.
+    pub(crate) fn replace_reason(&self, stored: &mut String) -> Option<String> {
+        let earlier = std::mem::replace(stored, self.reason.clone()?);
+        (!earlier.is_empty() && earlier != *stored).then_some(earlier)
+    }
 }
 
 /// By default, a change is attributed to inboxd itself.

@@ -32,7 +32,11 @@ pub(super) struct Items<T> {
 /// A retention hold that has just been placed.
 #[derive(Serialize, ToSchema)]
 pub(super) struct Hold {
+    /// If the day was on hold already and the request has no reason, the earlier one stays.
     reason: String,
+    /// The reason of an earlier hold. It is present only if the new reason has replaced it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    replaced_reason: Option<String>,
 }
 
 impl RequestBody for Settings {
@@ -122,12 +126,15 @@ pub(super) async fn hold_day(
     Path((name, partition)): Path<(QualifiedName, DayOrTable)>,
     Reason(reason): Reason,
 ) -> ApiResult<Json<Hold>> {
-    let mut context = database.command_context(Some(name), &reason);
+    let mut context = database.command_context(Some(name), reason);
     let day = database.execute(partition.resolve(&mut context)).await?;
-    database
+    let hold = database
         .execute_and_refresh(hold::hold(&context, day))
         .await?;
-    Ok(Json(Hold { reason }))
+    Ok(Json(Hold {
+        reason: hold.reason,
+        replaced_reason: hold.replaced_reason,
+    }))
 }
 
 /// Releases the retention hold on a day's partition, so that it can be removed after it expires.
