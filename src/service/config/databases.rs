@@ -140,15 +140,14 @@ impl Sources<'_> {
             (None, None, None) => return Ok(None),
         };
         // If one of two settings won silently, a command could change the wrong database.
+        let setting = self.describe_setting(key);
         ensure!(
             key == URL_VARIABLE || variable.is_none() || variable == configured,
-            "{URL_VARIABLE} and {} are both set: remove one of them",
-            self.describe_setting(key)
+            describe_conflict(URL_VARIABLE, &setting)
         );
         ensure!(
             self.databases.is_empty(),
-            "{} and [databases] are both set: remove one of them",
-            self.describe_setting(key)
+            describe_conflict(&setting, "[databases]")
         );
         let name = None;
         let url = url.context(key)?;
@@ -225,6 +224,20 @@ impl Sources<'_> {
             Ok(url) => url,
             Err(cause) => UrlSource::unusable(&setting, &cause.to_string()),
         }
+    }
+}
+
+/// The error for two settings that each name a database. `DATABASE_URL` may be meant for another
+/// program, or be what a deployment has always used, so the text calls neither choice safe.
+fn describe_conflict(first: &str, second: &str) -> String {
+    if first == URL_VARIABLE {
+        format!(
+            "{first} and {second} are both set. To use the configured database, unset {first}. If \
+             you remove {second} instead, the whole configuration, including any retention \
+             period, applies to the database in {first}"
+        )
+    } else {
+        format!("{first} and {second} are both set: remove one of them")
     }
 }
 

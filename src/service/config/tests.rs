@@ -75,7 +75,7 @@ fn two_sources_of_the_url_are_refused_unless_they_agree_or_are_the_same_setting(
         (
             shell,
             url_key,
-            Some("DATABASE_URL and database.url are both set: remove one"),
+            Some("DATABASE_URL and database.url are both set"),
             true,
         ),
         (
@@ -130,6 +130,32 @@ fn two_sources_of_the_url_are_refused_unless_they_agree_or_are_the_same_setting(
             "{outcome}"
         );
     }
+}
+
+#[test]
+fn the_refusal_of_database_url_says_to_unset_it_and_what_the_other_choice_does() {
+    let refusal = |toml, url| {
+        let error = load_config(toml, &[("DATABASE_URL", url)]).err();
+        error.unwrap().to_string()
+    };
+    for (toml, setting) in [
+        ("database.url = 'postgres://h/staging'", "database.url"),
+        ("database.file = 'url'", "database.file"),
+        ("databases.a.file = 'url'", "[databases]"),
+    ] {
+        let error = refusal(toml, "postgres://h/production");
+        let choices = format!(
+            "are both set. To use the configured database, unset DATABASE_URL. If you remove \
+             {setting} instead, the whole configuration, including any retention period, applies \
+             to the database in DATABASE_URL"
+        );
+        assert!(error.ends_with(&choices), "{error}");
+    }
+
+    // Unsetting the variable would not end this conflict.
+    let toml = "database.url = 'postgres://h/same'\ndatabases.a.file = 'url'";
+    let error = refusal(toml, "postgres://h/same");
+    assert!(error.ends_with("database.url and [databases] are both set: remove one of them"));
 }
 
 #[test]
