@@ -55,10 +55,41 @@ fn find_or_create_section<'a>(
     Some(section)
 }
 
+/// Reads the configuration file. The paths in it are relative to its directory.
 fn read_toml(path: &Path) -> Result<Map<String, Value>> {
-    let text = std::fs::read_to_string(path)?;
+    let mut tree = parse_toml(&std::fs::read_to_string(path)?)?;
+    // Symbolic links are not resolved, because Kubernetes replaces the target of a mounted file.
+    if let Some(directory) = path.parent() {
+        resolve_paths(&mut tree, directory)?;
+    }
+    Ok(tree)
+}
+
+/// Prepends `directory` to each setting named `file` that is a relative path, at any depth.
+fn resolve_paths(section: &mut Map<String, Value>, directory: &Path) -> Result<()> {
+    for (key, value) in section {
+        match value {
+            Value::String(path) if key == "file" => {
+                let resolved = directory.join(&path);
+                *path = resolved.to_str().map(String::from).context(
+                    "the name of its directory is not valid UTF-8: rename that directory",
+                )?;
+            }
+            Value::Object(section) => resolve_paths(section, directory)?,
+            Value::Array(items) => {
+                for section in items.iter_mut().filter_map(Value::as_object_mut) {
+                    resolve_paths(section, directory)?;
+                }
+            }
+            _ => {}
+        }
+    }
+    Ok(())
+}
+
+fn parse_toml(text: &str) -> Result<Map<String, Value>> {
     // The TOML parser's own error would quote the line, which may contain a password.
-    toml::from_str(&text).map_err(|error| {
+    toml::from_str(text).map_err(|error| {
         let offset = error.span().map_or(0, |span| span.start);
         let lines_before = text.bytes().take(offset).filter(|byte| *byte == b'\n');
         anyhow!("line {}: {}", lines_before.count() + 1, error.message())

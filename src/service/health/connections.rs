@@ -103,7 +103,8 @@ fn remedy_for(error: &Error) -> &'static str {
         ErrorKind::NoUrl => {
             "Provide the database URL. If the URL comes from a file, no restart is needed, because \
              the file is read again for each connection. If it comes from an environment variable, \
-             restart inboxd, because the variable is read only when inboxd starts."
+             restart inboxd, because the variable is read only when inboxd starts. A path in the \
+             configuration file is relative to that file's directory."
         }
         ErrorKind::TlsFailed => {
             "Check the parameters sslmode, sslrootcert, sslcert and sslkey in the database URL, \

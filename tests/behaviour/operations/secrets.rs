@@ -6,7 +6,7 @@ use serde_json::Value;
 
 use crate::{
     health::webhook::Receiver,
-    support::{Program, eventually, scenario::Scenario},
+    support::{Program, eventually, scenario::Scenario, succeeded},
 };
 
 const NEW_PARTITION: &str = "select from pg_class where relname = 'inbox_2027_03_09'";
@@ -79,6 +79,41 @@ async fn the_next_run_uses_a_rotated_password() {
 
     site.scenario.wait_for(NEW_PARTITION).await;
     assert!(!service.log().contains("secret"), "{}", service.log());
+}
+
+#[tokio::test]
+async fn a_password_and_a_token_beside_a_mounted_configuration_file_can_be_rotated() {
+    let site = Site::new().await;
+    let config = "database.file = 'url'\nhttp.admin_tokens = [{ name = 'ops', file = 'token' }]";
+    // Kubernetes links to each file through `..data`, and deletes that link's former target.
+    let mount = async |version: &str, password: &str| {
+        site.set_password(password).await;
+        let url = site.url(password, "postgres");
+        let script = format!(
+            r#"mkdir -p mount/{version}; cd mount
+            echo "{config}" >{version}/inboxd.toml
+            echo {url} >{version}/url
+            echo the-{version}-of-two-tokens >{version}/token
+            former=$(readlink ..data) || ln -s ..data/{{inboxd.toml,url,token}} .
+            ln -sfn {version} ..data; rm -rf $former"#
+        );
+        succeeded(site.scenario.shell(&script, &[]).await);
+    };
+    mount("first", "first-secret").await;
+    let path = site.scenario.server.folder.join("mount/inboxd.toml");
+    let program = site.inboxd(&["serve"], "").env("INBOXD_CONFIG", path);
+    let service = program.without_token().start();
+    service.wait_for_listener().await;
+    // Each of these requests opens a connection to the database.
+    let status = async |token: &str| {
+        let request = service.request("GET", "/v1/runs").bearer_auth(token);
+        request.send().await.unwrap().status()
+    };
+    assert_eq!(status("the-first-of-two-tokens").await, 200);
+
+    mount("second", "second-secret").await;
+    assert_eq!(status("the-first-of-two-tokens").await, 401);
+    assert_eq!(status("the-second-of-two-tokens").await, 200);
 }
 
 #[tokio::test]
