@@ -193,6 +193,15 @@ async fn errors_are_problems_with_a_stable_type() {
 }
 
 #[tokio::test]
+async fn the_answer_to_an_unknown_path_names_the_endpoints_to_try() {
+    let (_database, service) = serve_new_inbox("").await;
+    let problem = json(call(&service, "GET", "/health", 404).await).await;
+    for path in ["/v1/status", "/healthz", "/openapi.json"] {
+        assert!(problem["detail"].to_string().contains(path), "{problem}");
+    }
+}
+
+#[tokio::test]
 async fn a_warning_fails_the_health_check_only_if_the_monitor_asks_for_that() {
     let (database, service) = serve_new_inbox("").await;
     let expect = async |status: &str, codes: [u16; 3]| {

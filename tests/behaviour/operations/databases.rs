@@ -89,7 +89,12 @@ async fn the_service_starts_without_a_database_and_its_api_and_webhook_name_it()
     let page = service.send("GET", "/databases/shard_001").await;
     assert_eq!(page.url().path(), "/databases/shard_001/");
     for path in ["/v1/runs", "/databases/other/v1/runs"] {
-        assert_eq!(service.send("POST", path).await.status(), 404);
+        let response = service.send("POST", path).await;
+        assert_eq!(response.status(), 404);
+        let problem = response.text().await.unwrap();
+        for hint in ["/v1/status", "/healthz", "/databases/NAME/"] {
+            assert!(problem.contains(hint), "{problem}");
+        }
     }
 }
 

@@ -40,7 +40,8 @@ pub(crate) fn router(databases: Databases, access: Access, stop: CancellationTok
         api.merge(web_ui_routes()),
         &document,
         &access,
-        "There is no such endpoint. See /openapi.json for the list of endpoints",
+        "There is no such endpoint. See /v1/status or /healthz for the health status, and \
+         /openapi.json for the list of endpoints",
     );
 
     let has_names = databases.iter().any(|database| database.name().is_some());
@@ -144,7 +145,8 @@ fn overview_routes(
         api.route("/", get(views::databases)),
         &document,
         access,
-        "There is no such endpoint. The endpoints of each database are under /databases/NAME/",
+        "There is no such endpoint. See /v1/status or /healthz for the health status. The \
+         endpoints of each database are under /databases/NAME/",
     )
 }
 
