@@ -4,7 +4,7 @@ use inboxd::consumer::{Claim, Inbox, Message, MessageId, Outcome};
 
 use crate::{
     cluster::{Cluster, FIRST_PARTITION, TENANTS, documented},
-    support::{scenario::attempt, succeeded},
+    support::{docs::scripts, scenario::attempt, succeeded},
 };
 
 #[tokio::test]
@@ -214,4 +214,22 @@ async fn the_recipe_changes_the_number_of_shards_and_keeps_messages_policy_and_h
     assert_eq!(cluster.deliver_to_all(first).await, Ok(1));
     assert_eq!(cluster.deliver_to_all(cluster.new_id()).await, Ok(TENANTS));
     assert_eq!(cluster.problems().await, [""; 0]);
+}
+
+#[tokio::test]
+async fn the_recipe_removes_a_distributed_inbox_although_it_has_no_triggers() {
+    let cluster = Cluster::with_inbox().await;
+    cluster.ok(&["policy", "--keep-while=false"]).await;
+    let recipe = scripts("operations.md", "Removing an inbox")[0]
+        .replace("public.inbox", "public.tenant_inbox")
+        .replace("prefix=inbox", "prefix=tenant_inbox");
+    for assignment in ["schema=", "prefix="] {
+        let wrong = recipe.replace(assignment, &format!("{assignment}wrong_"));
+        let output = cluster.shell(&wrong, &[]).await;
+        assert!(output.stderr.starts_with(b"No inbox has"), "{output:?}");
+    }
+
+    succeeded(cluster.shell(&recipe, &[]).await);
+    // This fails unless the schema is empty.
+    cluster.app.execute("drop schema inboxd_partitions").await;
 }

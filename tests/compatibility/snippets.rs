@@ -182,6 +182,9 @@ fn snippets(markdown: &str) -> Vec<(String, String)> {
 /// An inbox. If the snippet needs it, an ordinary table or an empty database instead.
 async fn database_for(server: &Server, language: &str, snippet: &str) -> Database {
     let database = server.database().await;
+    if snippet.contains("create table inbox") {
+        return database;
+    }
     if snippet.contains("adopt") {
         database
             .execute(
@@ -190,11 +193,7 @@ async fn database_for(server: &Server, language: &str, snippet: &str) -> Databas
                  create table processed_events (event_id text primary key)",
             )
             .await;
-    } else if ["sh", "sql", "toml"].contains(&language)
-        && !["create table inbox", "inboxd init"]
-            .iter()
-            .any(|own| snippet.contains(own))
-    {
+    } else if ["sh", "sql", "toml"].contains(&language) && !snippet.contains("inboxd init") {
         inboxd(&database, &["init"])
             .clock(&server.clock)
             .run()

@@ -2,6 +2,8 @@
 
 mod dependencies;
 mod reference;
+mod removal;
 mod replacements;
 mod replay;
+mod scripts;
 mod structure;

@@ -5,7 +5,7 @@ use serde_json::Value;
 
 use crate::{
     health::webhook::Receiver,
-    support::{Database, Program, inboxd, scenario::Scenario, succeeded},
+    support::{Database, Program, docs::scripts, inboxd, scenario::Scenario, succeeded},
 };
 
 /// The configuration file of staging. Its name needs quotes in a shell.
@@ -109,6 +109,69 @@ async fn a_database_url_beside_another_setting_is_refused_and_changes_neither_da
     run.env("DATABASE_URL", "").run().await.success();
     assert_eq!(state(&production.app).await, before.0);
     assert_ne!(state(staging).await, before.1);
+}
+
+#[tokio::test]
+async fn a_path_is_relative_to_its_configuration_file_unless_it_comes_from_a_variable() {
+    let site = Site::new().await;
+    site.shell("mkdir staging production").await;
+    site.write("production/url", &site.production.app.url);
+    site.write("staging/url", &site.staging.url);
+    site.write("staging/inboxd.toml", "database.file = 'url'");
+    site.write("staging/named.toml", "databases.a.file = 'url'");
+    site.write("production/target.toml", "database.file = 'url'");
+    site.shell("ln -s ../production/target.toml staging/link.toml")
+        .await;
+
+    let (staging, production) = (site.staging.name(), site.production.app.name());
+    for (command, database) in [
+        ("inboxd --config ../staging/inboxd.toml", staging),
+        ("inboxd --config ../staging/named.toml", staging),
+        ("inboxd --config ../staging/link.toml", staging),
+        ("INBOXD_CONFIG=$PWD/../staging/inboxd.toml inboxd", staging),
+        ("cd ../staging; inboxd --config inboxd.toml", staging),
+        (
+            "INBOXD_DATABASE__FILE=url inboxd --config ../staging/inboxd.toml",
+            production,
+        ),
+        (
+            "INBOXD_DATABASES__A__FILE=url inboxd --config ../staging/named.toml",
+            production,
+        ),
+    ] {
+        let output = site.shell(&format!("cd production; {command} run")).await;
+        let expected = format!("database {database} at");
+        assert!(output.contains(&expected), "{command}: {output}");
+    }
+}
+
+#[tokio::test]
+async fn the_recipe_for_removing_an_inbox_stops_if_psql_and_inboxd_would_use_different_databases() {
+    let site = Site::new().await;
+    let (production, staging) = (&site.production, &site.staging);
+    let before = (state(&production.app).await, state(staging).await);
+    let config = site.write(FILE, &format!("database.url = '{}'", staging.url));
+    let port = production.server.port.to_string();
+    let variables = [
+        ("INBOXD_CONFIG", config.as_str()),
+        ("PGHOST", "127.0.0.1"),
+        ("PGPORT", &port),
+        ("PGUSER", "app"),
+        ("PGDATABASE", production.app.name()),
+    ];
+
+    let recipe = &scripts("operations.md", "Removing an inbox")[0];
+    for mistake in [
+        "DATABASE_URL=",
+        "unset DATABASE_URL",
+        "export -n DATABASE_URL",
+    ] {
+        let script = format!("{mistake}\n{recipe}");
+        let output = production.shell(&script, &variables).await;
+        let names_variable = String::from_utf8_lossy(&output.stderr).contains("DATABASE_URL");
+        assert!(!output.status.success() && names_variable, "{output:?}");
+    }
+    assert_eq!((state(&production.app).await, state(staging).await), before);
 }
 
 #[tokio::test]

@@ -3,6 +3,7 @@
 use chrono::{TimeZone, Utc};
 
 use crate::support::{
+    docs::scripts,
     scenario::{FIRST_PARTITION, Scenario, commit},
     succeeded,
 };
@@ -41,12 +42,8 @@ async fn the_service_removes_a_partition_only_at_the_times_of_its_schedule() {
 
 #[tokio::test]
 async fn the_recipe_archives_and_drops_only_the_partitions_that_inboxd_has_let_go() {
-    let (_, section) = include_str!("../../../docs/operations.md")
-        .split_once("## Keeping expired days")
-        .unwrap();
-    let mut blocks = section.split("```sh\n").skip(1);
-    let mut script = || blocks.next().unwrap().split("```").next().unwrap();
-    let (keep, archive) = (script(), script());
+    let scripts = scripts("operations.md", "Keeping expired days");
+    let (keep, archive) = (&scripts[0], &scripts[1]);
 
     let scenario = Scenario::first_partition_due().await;
     succeeded(scenario.shell(keep, &[]).await);

@@ -4,6 +4,7 @@
 use uuid::Uuid;
 
 use crate::support::{
+    docs::scripts,
     scenario::{
         GUARDED, Scenario, UUIDV7, attempt, insert_id, later_message_id, message_id, refuse_sql,
     },
@@ -17,13 +18,8 @@ const NO_PARTITION: &str = "23514";
 
 /// Runs one of the shell blocks in a section of the page, and returns its output.
 async fn follow_recipe(scenario: &Scenario, heading: &str, block: usize) -> String {
-    let page = include_str!("../../../docs/uuidv7.md");
-    let section = page.split("\n## ").find(|text| text.starts_with(heading));
-    let parts = section.expect(heading).split("```");
-    let script = parts
-        .filter_map(|part| part.strip_prefix("sh\n"))
-        .nth(block);
-    succeeded(scenario.shell(script.unwrap(), &[]).await)
+    let script = &scripts("uuidv7.md", heading)[block];
+    succeeded(scenario.shell(script, &[]).await)
 }
 
 /// The lowest UUID of a day in March 2027, plus an offset.

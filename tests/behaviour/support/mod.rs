@@ -12,6 +12,7 @@ mod clock;
 pub(crate) mod comparison;
 pub(crate) mod consumer;
 mod database;
+pub(crate) mod docs;
 pub(crate) mod filter;
 pub(crate) mod inbox;
 mod pgbouncer;
