@@ -174,8 +174,8 @@ pub(super) fn run(run: &RunRecord, snapshot: &Snapshot) -> String {
     steps + &health_after_run(snapshot)
 }
 
-/// Like [`run`], but lists only the steps that have failed, or whose partition `keep_while` has
-/// kept.
+/// Like [`run`], but lists only two kinds of step: those that failed, and removals that the
+/// `keep_while` condition prevented.
 pub(super) fn run_in_brief(run: &RunRecord, snapshot: &Snapshot) -> String {
     let failed = run.steps.iter().filter(|record| record.error().is_some());
     let steps: String = failed.map(step_line).collect();

@@ -34,7 +34,8 @@ pub(crate) struct OpenProblem {
 }
 
 impl OpenProblem {
-    /// Creates the row of a gap. It needs no level or detail, because its start has no event.
+    /// Creates the row of a deduplication gap. The history has no event for the start of a gap, so
+    /// `level` and `detail` are unused.
     pub(crate) fn gap(inbox: &Inbox, cause: String, since: DateTime<Utc>) -> Self {
         Self {
             key: gap_key(inbox),
