@@ -20,7 +20,7 @@ use crate::service::{
     error::{Error, ErrorKind, Result},
     inbox::{Parent, QualifiedName, Scope, Settings},
     postgres::{
-        OpenProblem, RunRecord, Session, Store,
+        RunRecord, Session, Store,
         catalog::{
             self,
             statistics::{self, Refresh, StatisticsByTable},
@@ -48,7 +48,6 @@ pub(crate) struct Checker {
 pub(crate) struct Checked {
     pub(crate) snapshot: Snapshot,
     pub(crate) observation: Observation,
-    pub(crate) open_problems: Vec<OpenProblem>,
     /// The settings that this process had stored before the check began.
     pub(crate) applied_settings: HashMap<Uuid, Settings>,
 }
@@ -120,6 +119,15 @@ impl Checker {
     /// Runs one health check. A failed test insert becomes a problem in the snapshot. An error
     /// means that the database could not be read.
     pub(crate) async fn check(&mut self, context: &Context) -> Result<Checked> {
+        let checked = self.read_and_test(context).await?;
+        // The end of a deduplication gap ends a problem, and makes a count due.
+        if std::mem::take(&mut self.test_inserts.has_ended_gap) {
+            return self.read_and_test(context).await;
+        }
+        Ok(checked)
+    }
+
+    async fn read_and_test(&mut self, context: &Context) -> Result<Checked> {
         // This comes first, because a run may store the settings after the policy has been read.
         let applied_settings = context.applied_settings();
         let mut store = match Store::open(&mut self.session).await {
@@ -128,19 +136,18 @@ impl Checker {
         };
         let events = store.latest_events(Snapshot::EVENTS.into()).await?;
         let last_run = store.last_finished_run().await?;
-        let open_problems = store.open_problems().await?;
 
         let run_id = last_run.as_ref().map(|run| run.id);
         let event_id = events.first().map(|event| event.id);
         let observation = self.observe(context, run_id, event_id).await?;
         let mut evidence = self
-            .gather_evidence(observation, last_run, applied_settings, &open_problems)
+            .gather_evidence(observation, last_run, applied_settings)
             .await?;
 
         let inboxd = Command::for_database(&context.database);
         let mut problems = self.test_and_judge(&mut evidence, &inboxd).await?;
         for problem in &mut problems {
-            problem.backdate(&open_problems);
+            problem.backdate(&evidence.observation.open_problems);
         }
 
         let observation = evidence.observation;
@@ -161,7 +168,6 @@ impl Checker {
         Ok(Checked {
             snapshot,
             observation,
-            open_problems,
             applied_settings: evidence.applied_settings,
         })
     }
@@ -248,8 +254,8 @@ impl Checker {
         observation: Observation,
         last_run: Option<RunRecord>,
         applied_settings: HashMap<Uuid, Settings>,
-        open_problems: &[OpenProblem],
     ) -> Result<Evidence> {
+        let open_problems = &observation.open_problems;
         // A restart or an outage loses the durations of blockages. A glance then keeps an
         // open alarm from ending and beginning again.
         let resumes_alarm = std::mem::take(&mut self.is_first_check)
@@ -264,6 +270,7 @@ impl Checker {
             .filter_map(|inbox| Some((inbox, self.blockages.problem(inbox)?)))
             .collect();
         let connection_counts = catalog::connections(&mut self.session).await?;
+        let shortage = connections::shortage_problem(&connection_counts, open_problems);
 
         Ok(Evidence {
             observation,
@@ -273,7 +280,7 @@ impl Checker {
             blockages,
             last_run,
             applied_settings,
-            shortage: connections::shortage_problem(&connection_counts, open_problems),
+            shortage,
         })
     }
 

@@ -205,6 +205,19 @@ impl Problem {
         )
     }
 
+    /// The problem of an inbox that has accepted a test insert as new. Its tests must continue,
+    /// because only one that passes ends the problem.
+    pub(super) fn accepted_duplicate() -> Self {
+        let problem = Self {
+            breaks_inserts: false,
+            ..Self::failing(ProblemKind::TestInsert, "duplicates are not recognised")
+        };
+        problem.detail(
+            "As a test, inboxd inserted a stored message again, and the inbox accepted it as a new \
+             message. This problem lasts until the test passes.",
+        )
+    }
+
     /// Whether this reports a removal that has been stuck for a week. Nothing else makes a problem
     /// of these kinds failing.
     pub(crate) fn is_stuck_removal(&self) -> bool {

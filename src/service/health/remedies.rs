@@ -396,6 +396,20 @@ fn advice_on_foreign_objects(noun: &str, objects: &[TableObject], hint: &str) ->
     )
 }
 
+pub(super) fn accepted_duplicate_problem(inbox: &Inbox, inboxd: &Command) -> Problem {
+    let name = inbox.name();
+    let repair = inboxd.with("repair").with_inbox(name);
+    let first_step = match inbox.guard {
+        Some(_) => format!("Run {repair}. If a repair has not helped, an index"),
+        None => "An index".into(),
+    };
+    Problem::accepted_duplicate().remedy(format!(
+        "{first_step} is probably damaged, for example by a change of the collation. Stop the \
+         consumers, and run `reindex table {name}` until it succeeds, even if this problem ends \
+         earlier. See \"Damaged indexes\" in docs/troubleshooting.md."
+    ))
+}
+
 pub(super) fn unfinished_undo_problem(inbox: &Inbox, inboxd: &Command) -> Problem {
     let undo = inboxd.with("adopt --undo").with_inbox(inbox.name());
     let cancel = undo.with("--cancel");

@@ -135,6 +135,10 @@ fn problems_of_inbox(inbox: &Inbox, evidence: &Evidence, inboxd: &Command) -> Ve
         problems.push(remedies::wider_index_problem(inbox, name, inboxd));
     }
     problems.extend(read_only_problem(observation, &problems));
+    // If this check's test has failed too, `add_to` merges the two problems.
+    if inbox.has_failed_test {
+        problems.push(remedies::accepted_duplicate_problem(inbox, inboxd));
+    }
     if let Some(failure) = failure {
         problems.push(match failure {
             Failure::Test(error, commits) if commits.are_arriving() => {
@@ -217,13 +221,7 @@ fn read_only_problem(observation: &Observation, known: &[Problem]) -> Option<Pro
 
 fn failed_insert_problem(inbox: &Inbox, error: &Error, inboxd: &Command) -> Problem {
     if error.kind == ErrorKind::AcceptedTwice {
-        let repair = inboxd.with("repair").with_inbox(inbox.name());
-        return Problem::failing(ProblemKind::TestInsert, "duplicates are not recognised")
-            .detail(
-                "As a test, inboxd inserted a stored message again, and the inbox accepted it as a \
-                 new message.",
-            )
-            .remedy(format!("Run {repair}."));
+        return remedies::accepted_duplicate_problem(inbox, inboxd);
     }
 
     let kind = kind_of_failed_test(inbox, error);

@@ -1,7 +1,7 @@
 //! Decides which inboxes get a test insert in a health check, and remembers the results.
 //!
 //! A test that passed is repeated after a change of the catalog, after a run, and according to its
-//! [`TestSchedule`]. A failed test is repeated in each check.
+//! [`TestSchedule`]. A failed test is repeated in each check, even if another process has sent it.
 
 use std::{
     collections::{BTreeSet, HashMap},
@@ -24,9 +24,9 @@ use crate::service::{
         Session,
         catalog::statistics::{self, Refresh, StatisticsByTable},
         citus,
-        test_insert::{TestOutcome, may_test, test_disk, test_insert},
+        test_insert::{TestOutcome, may_test, test_disk},
     },
-    run::Observation,
+    run::{Observation, test_result::test_and_record},
 };
 
 /// Before a failed test is reported as failing, the check watches this long for a new message.
@@ -54,6 +54,8 @@ pub(super) struct TestInserts {
     /// The tablespaces that had free space in this check. `None` is the database's default.
     tested_tablespaces: BTreeSet<Option<Identifier>>,
     pub(super) failed: HashMap<QualifiedName, Failure>,
+    /// Whether a test has ended a deduplication gap, so that the observation is out of date.
+    pub(super) has_ended_gap: bool,
 }
 
 impl TestInserts {
@@ -63,6 +65,7 @@ impl TestInserts {
             schedules: HashMap::new(),
             tested_tablespaces: BTreeSet::new(),
             failed: HashMap::new(),
+            has_ended_gap: false,
         }
     }
 
@@ -181,7 +184,8 @@ impl TestInserts {
         inbox: &Inbox,
         now: DateTime<Utc>,
     ) -> Result<TestOutcome> {
-        if self.schedules.contains_key(inbox.name()) {
+        let may_end_gap = inbox.has_failed_test && may_test(session, inbox);
+        if self.schedules.contains_key(inbox.name()) && !may_end_gap {
             return Ok(TestOutcome::Skipped);
         }
 
@@ -197,8 +201,10 @@ impl TestInserts {
         if !may_test(session, inbox) {
             return disk.and(Ok(TestOutcome::Passed));
         }
+        let result = test_and_record(session, inbox, now).await;
+        self.has_ended_gap |= result.as_ref().is_ok_and(|it| it.ends_gap(inbox));
         // The disk may be full only for temporary files, which must not hide an accepted duplicate.
-        match test_insert(session, inbox, now).await {
+        match result {
             Err(error) if error.kind == ErrorKind::AcceptedTwice => Err(error),
             result => disk.and(result),
         }

@@ -22,7 +22,7 @@ pub(crate) enum Coverage {
     Nothing,
     /// The problems of the database and of the inboxes in the scope, except those with these keys.
     Problems { scope: Scope, except: Vec<String> },
-    /// The gaps with these keys.
+    /// The gaps with these keys, if the catalog shows their cause.
     Gaps { keys: Vec<String> },
 }
 
@@ -73,16 +73,16 @@ impl Coverage {
             Self::Problems { scope, except } => {
                 let inbox = problem.inbox.as_ref();
                 let is_in_scope = inbox.is_none_or(|inbox| scope.includes(inbox));
-                // Only a run ends a gap, so a health check leaves it open.
+                // A health check does not list the gaps, so it must leave them open.
                 is_in_scope && !problem.is_gap() && !except.contains(&problem.key)
             }
-            Self::Gaps { keys } => keys.contains(&problem.key),
+            Self::Gaps { keys } => keys.contains(&problem.key) && !problem.is_failed_test(),
         }
     }
 }
 
 impl Change {
-    fn new(transition: Transition, rows: &[OpenProblem], at: DateTime<Utc>) -> Self {
+    pub(super) fn new(transition: Transition, rows: &[OpenProblem], at: DateTime<Utc>) -> Self {
         Self {
             transition,
             rows: rows.to_vec(),
@@ -90,7 +90,7 @@ impl Change {
         }
     }
 
-    fn record_sql(&self) -> Sql {
+    pub(super) fn record_sql(&self) -> Sql {
         match self.transition {
             Transition::Began => store::problems::begin_sql(&self.rows, self.event.as_ref()),
             Transition::Ended => store::problems::end_sql(&self.rows, self.event.as_ref()),

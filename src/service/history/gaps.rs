@@ -3,17 +3,18 @@
 //!
 //! A gap begins at the last time that its inbox was seen to refuse all duplicates. It ends
 //! with the first run that finds no cause any more. Only its end is an event in the history.
+//! The gap of a failed test insert is an exception, which `run/test_result.rs` begins and ends.
 
 use std::collections::HashMap;
 
 use chrono::{DateTime, Utc};
 use uuid::Uuid;
 
-use super::{Coverage, SeenProblems};
+use super::{Coverage, SeenProblems, Transition, changes::Change};
 use crate::service::{
     inbox::Inbox,
     postgres::{
-        OpenProblem,
+        OpenProblem, Sql,
         store::problems::{UNKNOWN_TIME, gap_key},
     },
 };
@@ -40,4 +41,9 @@ pub(crate) fn find(
             keys: inboxes.iter().map(gap_key).collect(),
         },
     }
+}
+
+/// Ends the gap that a failed test insert has begun.
+pub(crate) fn end_failed_test_sql(inbox: &Inbox, now: DateTime<Utc>) -> Sql {
+    Change::new(Transition::Ended, &[OpenProblem::failed_test(inbox)], now).record_sql()
 }

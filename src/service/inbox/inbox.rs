@@ -30,6 +30,8 @@ pub(crate) struct Inbox {
     pub(crate) guard: Option<GuardState>,
     pub(crate) defects: Vec<Defect>,
     pub(crate) doubled: Doubled,
+    /// Whether a test insert was accepted as new, and no test has passed since.
+    pub(crate) has_failed_test: bool,
 }
 
 impl Inbox {
@@ -60,6 +62,7 @@ impl Inbox {
             guard: None,
             defects: Vec::new(),
             doubled: Doubled::default(),
+            has_failed_test: false,
         }
     }
 
@@ -277,7 +280,7 @@ impl Inbox {
         })
     }
 
-    /// Why the inbox could accept a duplicate right now. `None` if it refuses all duplicates.
+    /// Why the inbox could accept a duplicate right now. `None` if the catalog shows no cause.
     pub(crate) fn gap(&self, now: DateTime<Utc>) -> Option<String> {
         let defect = self
             .defects

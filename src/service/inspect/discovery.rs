@@ -272,6 +272,7 @@ fn assemble_inbox(
         configured,
         lock_timeout: None,
         doubled: Doubled::default(),
+        has_failed_test: false,
         guard: table.guard_state(),
         defects: defects::find(&table, &key, &stored),
         // `check_layout` has made sure that the table is partitioned in one of the two ways.

@@ -6,8 +6,10 @@ use super::{Action, Phase, Step};
 use crate::service::inbox::Inbox;
 
 /// Plans the count that a deduplication gap has made due, once no further message can be doubled.
+/// While the test insert fails, a count could also read damaged indexes, and be far too low.
 pub(super) fn count_doubled(inbox: &Inbox, now: DateTime<Utc>) -> Option<Step> {
-    if !inbox.doubled.is_count_due || inbox.guard.is_none() || inbox.can_store_twice(now) {
+    let is_in_gap = inbox.can_store_twice(now) || inbox.has_failed_test;
+    if !inbox.doubled.is_count_due || inbox.guard.is_none() || is_in_gap {
         return None;
     }
 
@@ -36,6 +38,7 @@ mod tests {
             inbox.doubled.is_count_due = false => false;
             inbox.guard.as_mut().unwrap().filter = None => true;
             inbox.defects.push(Defect::Guard(GuardDefect::Bypassed)) => false;
+            inbox.has_failed_test = true => false;
             inbox.defects.push(Defect::MissingCtidCheck) => true;
         }
     }

@@ -6,10 +6,8 @@ use std::time::Duration;
 use chrono::{DateTime, Utc};
 
 use super::{
-    OpenProblem, Role, Script, Session, Sql, ToSql, catalog, citus,
-    ddl::partitions,
-    guard, sql, sql_file,
-    store::problems::{self, UNKNOWN_TIME},
+    Role, Script, Session, Sql, ToSql, advisory_locks::TEST_LOCKS, catalog, citus, ddl::partitions,
+    sql, sql_file,
 };
 use crate::service::{
     error::{Error, ErrorKind, Result},
@@ -35,6 +33,13 @@ pub(crate) enum TestOutcome {
     RedeliveriesFail(Error),
     /// The test was not due, timed out or met a lock. A lock that stays is reported as a blockage.
     Skipped,
+}
+
+impl TestOutcome {
+    /// Whether the inbox has refused the duplicate, after an earlier test had failed.
+    pub(crate) fn ends_gap(&self, inbox: &Inbox) -> bool {
+        inbox.has_failed_test && !matches!(self, Self::Skipped)
+    }
 }
 
 /// Whether this session may run the test insert. A superuser does not test another role's table,
@@ -65,8 +70,8 @@ pub(crate) async fn test_disk(
     }
 }
 
-/// Runs the test insert, and returns its error if it fails. If a duplicate was accepted, it also
-/// records a deduplication gap, and makes the guard search all partitions.
+/// Runs the test insert, and returns its error if it fails. `run/test_result.rs` records the
+/// result.
 ///
 /// An old row can violate a constraint that was added as `not valid`, which says nothing about new
 /// messages. In that case a second test, with the latest message, decides whether inserts fail.
@@ -139,15 +144,16 @@ async fn insert_again(
     searches: Vec<Sql>,
 ) -> Result<TestOutcome> {
     let role = Role::owner(&inbox.parent.owner);
-    let script = Script::transaction(role, vec![test_insert_sql(inbox, searches)])
-        .with_timeouts(LOCK_TIMEOUT, STATEMENT_TIMEOUT);
+    let mut statements = Vec::new();
+    if inbox.has_failed_test {
+        statements.push(wait_for_other_tests_sql(inbox));
+    }
+    statements.push(test_insert_sql(inbox, searches));
+    let script =
+        Script::transaction(role, statements).with_timeouts(LOCK_TIMEOUT, STATEMENT_TIMEOUT);
     match session.execute(&script).await {
         Ok(()) => Ok(TestOutcome::Passed),
         Err(error) if error.kind == ErrorKind::Busy => Ok(TestOutcome::Skipped),
-        Err(error) if error.kind == ErrorKind::AcceptedTwice => {
-            report_gap(session, inbox, &error).await?;
-            Err(error)
-        }
         // Omit the error's DETAIL, which would quote the row and may be confidential.
         Err(error) => Err(Error {
             detail: None,
@@ -156,34 +162,13 @@ async fn insert_again(
     }
 }
 
-/// Records that duplicates can get in, and makes the guard search all partitions until it is
-/// repaired. Fails only if the database is unreachable.
-async fn report_gap(session: &mut Session, inbox: &Inbox, error: &Error) -> Result<()> {
-    let statements = report_gap_sql(inbox, error);
-    match session.execute_as(&inbox.parent.owner, statements).await {
-        Ok(()) => Ok(()),
-        Err(error) if error.kind == ErrorKind::Unreachable => Err(error),
-        // Another error, such as a lock timeout, must not hide the accepted duplicate from the
-        // health report. The next test insert fails too, and repeats these statements.
-        Err(_) => Ok(()),
-    }
-}
-
-fn report_gap_sql(inbox: &Inbox, error: &Error) -> Vec<Sql> {
-    // The start time is unknown, because the earlier catalog checks could not see this fault.
-    let gap = [OpenProblem::gap(inbox, error.message.clone(), UNKNOWN_TIME)];
-    let no_event = None;
-    // End any open deduplication gap first, because `begin_sql` would keep its row, with its start
-    // time.
-    let mut statements = vec![
-        problems::end_sql(&gap, no_event),
-        problems::begin_sql(&gap, no_event),
-    ];
-    if inbox.guard.is_some() {
-        let report = guard::report_bypass_sql(&inbox.object_names());
-        statements.push(sql!("do $body$ begin {report}; end $body$", report));
-    }
-    statements
+/// A test skips the row that another test has locked, so it could pass while that row still fails.
+fn wait_for_other_tests_sql(inbox: &Inbox) -> Sql {
+    sql!(
+        "select pg_advisory_xact_lock({TEST_LOCKS}, {table}::oid::integer)",
+        table = inbox.parent.oid,
+        TEST_LOCKS,
+    )
 }
 
 /// Builds the test insert, which repeats a stored row if it finds one.

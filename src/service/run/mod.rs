@@ -13,6 +13,7 @@ mod passes;
 pub(crate) mod record;
 mod rules;
 pub(crate) mod standbys;
+pub(crate) mod test_result;
 
 pub(crate) use self::{
     context::Context,

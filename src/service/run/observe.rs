@@ -12,9 +12,9 @@ use crate::service::{
     inspect::{Candidates, Discovered, Remembered, UnusableTable, discover},
     plan::{self, Conditions},
     postgres::{
-        Pause, Session, Store,
+        OpenProblem, Pause, Session, Store,
         catalog::{self, ServerState},
-        store::inboxes::Postponement,
+        store::{inboxes::Postponement, problems::gap_key},
     },
 };
 
@@ -35,6 +35,8 @@ pub(crate) struct Observation {
     pub(crate) postponements: HashMap<Uuid, Postponement>,
     /// The longest time for which this process postpones removals.
     pub(crate) max_postponement: Duration,
+    /// The problems and deduplication gaps that have been recorded, and have not ended.
+    pub(crate) open_problems: Vec<OpenProblem>,
     pub(crate) inboxes: Vec<Inbox>,
     pub(crate) unusable_tables: Vec<UnusableTable>,
 }
@@ -107,13 +109,20 @@ impl Metadata {
         inboxes.retain(|inbox| scope.includes(inbox.name()));
         unusable_tables.retain(|table| scope.includes(&table.name));
 
-        let pause = Store::open(session).await?.pause().await?;
+        let mut store = Store::open(session).await?;
+        let pause = store.pause().await?;
+        let open_problems = store.open_problems().await?;
+        for inbox in &mut inboxes {
+            let gap = open_problems.iter().find(|it| it.key == gap_key(inbox));
+            inbox.has_failed_test = gap.is_some_and(OpenProblem::is_failed_test);
+        }
         Ok(Observation {
             now,
             server,
             wraparound: self.wraparound,
             postponements: self.postponements,
             pause,
+            open_problems,
             resumed_at: self.resumed_at,
             inboxes,
             unusable_tables,

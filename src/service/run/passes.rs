@@ -19,6 +19,7 @@ use super::{
     order, record,
     rules::{self, Decision, Reason, Situation, StartedBy, find_failure},
     standbys::{self, Standbys},
+    test_result::test_and_record,
 };
 use crate::service::{
     error::{Error, ErrorKind, Result},
@@ -28,6 +29,7 @@ use crate::service::{
         History, RunRecord, Session, SlotLength, StepRecord, Store, advisory_locks, catalog,
         run_lock, steps,
         store::{self, partitions, runs::StepOutcome},
+        test_insert::may_test,
     },
 };
 
@@ -267,7 +269,7 @@ impl Run {
     async fn make_passes(&mut self) -> Result<(Observation, Pass)> {
         let mut passes_left = MAX_PASSES;
         loop {
-            let observation = self.context.observe(&mut self.session).await?;
+            let observation = self.repeat_failed_tests_and_observe().await?;
             let stored = record::store_observation(&mut self.session, &self.context, &observation);
             self.store_error = error_unless_unreachable(stored.await)?;
 
@@ -280,6 +282,26 @@ impl Run {
                 return Ok((observation, pass));
             }
         }
+    }
+
+    /// Repeats the test inserts that have failed, so that this run can make the count or the repair
+    /// that their results make due. Without the service, the next run may be a day later.
+    async fn repeat_failed_tests_and_observe(&mut self) -> Result<Observation> {
+        let observation = self.context.observe(&mut self.session).await?;
+        let now = observation.now;
+        let mut has_tested = false;
+        for inbox in observation.inboxes.iter().filter(|it| it.has_failed_test) {
+            if inbox.gap(now).is_none() && may_test(&self.session, inbox) {
+                // The health check reports a test that fails.
+                let result = test_and_record(&mut self.session, inbox, now).await;
+                error_unless_unreachable(result.map(drop))?;
+                has_tested = true;
+            }
+        }
+        if has_tested {
+            return self.context.observe(&mut self.session).await;
+        }
+        Ok(observation)
     }
 
     /// Stores the configured settings that are still pending, and records each change or failure as

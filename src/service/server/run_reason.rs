@@ -74,7 +74,7 @@ fn unrecorded_gaps(checked: &Checked) -> Vec<RunReason> {
     let gaps = gaps::find(&observation.inboxes, &last_unique_times, observation.now);
 
     let mut reasons = Vec::new();
-    for change in gaps.changes(&checked.open_problems) {
+    for change in gaps.changes(&observation.open_problems) {
         for row in change.rows {
             reasons.push(RunReason::DeduplicationGap {
                 key: row.key,

@@ -2,6 +2,7 @@
 
 mod alarms;
 mod blockages;
+mod damaged_indexes;
 mod doubled;
 mod history;
 mod incidents;

@@ -52,6 +52,18 @@ impl Scenario {
         }
     }
 
+    /// Continues in the new database `shop`, which is created with these options.
+    pub(crate) async fn in_new_database(self, options: &str) -> Self {
+        let create = format!("create database shop owner app template template0 {options}");
+        self.admin.execute(&create).await;
+        let admin = Database::on_port(self.server.port, "shop");
+        Self {
+            app: admin.as_role("app"),
+            admin,
+            server: self.server,
+        }
+    }
+
     /// An inbox that `app` has created with the defaults, and message 1 in it.
     pub(crate) async fn inbox() -> Self {
         Self::inbox_with(&[]).await

@@ -180,7 +180,7 @@ impl Guard {
 }
 
 /// The PL/pgSQL statements that make the guard search all partitions, until a run has repaired it.
-pub(super) fn report_bypass_sql(names: &ObjectNames) -> Sql {
+pub(crate) fn report_bypass_sql(names: &ObjectNames) -> Sql {
     sql!(
         sql_file!("guard/report_bypass"),
         sequence = names.sequence(),

@@ -6,6 +6,7 @@
 pub(crate) mod doubled;
 pub(crate) mod events;
 pub(crate) mod inboxes;
+pub(crate) mod marks;
 pub(crate) mod partitions;
 pub(crate) mod pause;
 pub(crate) mod problems;
@@ -23,13 +24,15 @@ use serde::de::DeserializeOwned;
 use serde_json::Value;
 use uuid::Uuid;
 
-use self::{inboxes::Postponement, schema::ControlSchema};
+use self::{inboxes::Postponement, marks::Marks, schema::ControlSchema};
 use super::{
     Event, OpenProblem, Part, Pause, Role, RunRecord, Script, Session, Sql, StepRecord, sql,
 };
 use crate::service::{
     error::{Error, ErrorKind, Result},
-    inbox::{Doubled, Identifier, Parent, PartitionRow, QualifiedName, StoredPolicy, Wraparound},
+    inbox::{
+        Doubled, Identifier, Inbox, Parent, PartitionRow, QualifiedName, StoredPolicy, Wraparound,
+    },
 };
 
 /// Access to a complete, current control schema. Statements run as its owner if possible.
@@ -175,6 +178,11 @@ impl<'a> Store<'a> {
 
     pub(crate) async fn open_problems(&mut self) -> Result<Vec<OpenProblem>> {
         self.read(problems::select_sql()).await
+    }
+
+    pub(crate) async fn marks(&mut self, inbox: &Inbox) -> Result<Marks> {
+        let marks = self.read_optional(marks::select_sql(inbox)).await?;
+        Ok(marks.unwrap_or_default())
     }
 
     /// Records the start of a run, and returns its id.

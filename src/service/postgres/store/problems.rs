@@ -14,6 +14,9 @@ use crate::service::{
 
 const GAP_KEY_PREFIX: &str = "exposure/";
 
+/// The cause of the gap that a failed test insert begins, and that only a passed one ends.
+pub(super) const FAILED_TEST: &str = "a stored message was accepted as new";
+
 /// The start time of a gap, if it is unknown since when duplicates could get in.
 pub(crate) const UNKNOWN_TIME: DateTime<Utc> = DateTime::UNIX_EPOCH;
 
@@ -44,6 +47,16 @@ impl OpenProblem {
             since,
             ..Self::default()
         }
+    }
+
+    /// The gap that a failed test insert has revealed. Its start is unknown, because the catalog
+    /// does not show the fault.
+    pub(crate) fn failed_test(inbox: &Inbox) -> Self {
+        Self::gap(inbox, FAILED_TEST.into(), UNKNOWN_TIME)
+    }
+
+    pub(crate) fn is_failed_test(&self) -> bool {
+        self.title == FAILED_TEST
     }
 
     pub(crate) fn is_gap(&self) -> bool {

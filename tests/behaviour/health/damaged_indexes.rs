@@ -1,0 +1,280 @@
+//! A damaged index makes the test insert fail, and no repair helps. The repairs then back off, the
+//! deduplication gap stays open, and the other maintenance continues.
+
+use chrono::TimeDelta;
+use serde_json::Value;
+
+use crate::support::{
+    Service, eventually,
+    filter::without_guard,
+    scenario::{FIRST_PARTITION, Scenario, UUIDV7, attempt, insert, message_id},
+};
+
+const NOT_RECOGNISED: &str = "inbox: duplicates are not recognised";
+
+/// An inbox whose first partition has the messages 1 to 3, none of which is in its index.
+async fn with_incomplete_index(flags: &[&str]) -> Scenario {
+    let scenario = Scenario::empty().await;
+    scenario.ok(&[&["init", "--ahead=2"], flags].concat()).await;
+    let set_ready = |is_ready| {
+        format!(
+            "update pg_index set indisready = {is_ready}
+             where indrelid = '{FIRST_PARTITION}'::regclass"
+        )
+    };
+    scenario.admin.execute(&set_ready(false)).await;
+    for number in 1..=3 {
+        let insert = insert(number).replace(" on conflict do nothing", "");
+        assert_eq!(attempt(&scenario.app, &insert).await, Ok(1));
+    }
+    scenario.admin.execute(&set_ready(true)).await;
+    // Without statistics, the test insert of a UUIDv7 inbox would look for its row in that index.
+    scenario.admin.execute("analyze inbox").await;
+    scenario
+}
+
+/// A guarded inbox with an incomplete index, whose first failed test has had its repair.
+async fn after_first_repair(flags: &[&str]) -> Scenario {
+    let scenario = with_incomplete_index(flags).await;
+    scenario.skip_days(1);
+    for _ in 0..2 {
+        assert_eq!(scenario.inboxd(&["run"]).run().await.code, Some(1));
+    }
+    assert_eq!(count_events(&scenario, "repair").await, 1);
+    scenario
+}
+
+async fn count_events(scenario: &Scenario, kind: &str) -> i64 {
+    let query = format!("select count(*) from inboxd.events where kind = '{kind}'");
+    scenario.app.value(&query).await
+}
+
+async fn count_runs(scenario: &Scenario) -> i64 {
+    scenario.app.value("select count(*) from inboxd.runs").await
+}
+
+/// Waits for several health checks of each service, which must all be failing. Returns the last.
+async fn assert_stays_failing(scenario: &Scenario, services: &[Service]) -> Value {
+    let mut status = Value::Null;
+    for service in services.iter().cycle().take(4) {
+        let now = scenario.server.clock.now();
+        status = service.status_after("/observed_at", now).await;
+        assert_eq!(status["status"], "failing", "{status}");
+    }
+    status
+}
+
+#[tokio::test]
+async fn commands_share_one_backoff_and_the_status_advises_a_reindex() {
+    let scenario = after_first_repair(&[]).await;
+    for (minutes, repairs) in [(0, 1), (2, 2), (2, 2), (2, 3)] {
+        scenario.server.clock.step(TimeDelta::minutes(minutes));
+        assert_eq!(scenario.inboxd(&["run"]).run().await.code, Some(1));
+        assert_eq!(scenario.problems().await, [NOT_RECOGNISED]);
+        assert_eq!(count_events(&scenario, "repair").await, repairs);
+    }
+
+    let repair = scenario.inboxd(&["repair", "--json"]).run().await;
+    assert_eq!(repair.done("filter"), ["inbox"]);
+    // A superuser sends no test insert, and so must not end the gap.
+    let run = scenario.inboxd_as("postgres", &["run", "--json"]);
+    let problems = &run.run().await.json()["status"]["problems"];
+    assert_eq!(problems[0]["title"], NOT_RECOGNISED, "{problems}");
+    assert_eq!(count_events(&scenario, "exposure").await, 0);
+
+    assert_eq!(scenario.deliver(2).await, Ok(1));
+    scenario.inboxd(&["run"]).run().await;
+    assert_eq!(count_events(&scenario, "count").await, 0);
+
+    let remedy = problems[0]["remedy"].as_str().unwrap();
+    let reindex = remedy.split('`').find(|part| part.starts_with("reindex"));
+    scenario.app.execute(reindex.expect(remedy)).await;
+    assert_eq!(scenario.run().await.steps(), ["count_doubled inbox"]);
+    let doubled = "inbox: 1 message was accepted twice";
+    assert_eq!(scenario.problems().await, [doubled]);
+    assert_eq!(count_events(&scenario, "exposure").await, 1);
+    assert_eq!(scenario.deliver(3).await, Ok(0));
+}
+
+#[tokio::test]
+#[ignore = "slow"]
+async fn two_services_and_a_restart_share_one_backoff_and_recover_after_a_reindex() {
+    let scenario = with_incomplete_index(&[]).await;
+    scenario.skip_days(1);
+    let mut services = vec![scenario.serve().await, scenario.serve().await];
+    for (minutes, repairs) in [(0, 1), (2, 2), (2, 2), (2, 3)] {
+        scenario.server.clock.step(TimeDelta::minutes(minutes));
+        eventually("the repair", async || {
+            (count_events(&scenario, "repair").await >= repairs).then_some(())
+        })
+        .await;
+        assert_stays_failing(&scenario, &services).await;
+        services[0] = scenario.serve().await;
+        assert_stays_failing(&scenario, &services).await;
+        assert_eq!(count_events(&scenario, "repair").await, repairs);
+    }
+    assert_eq!(count_events(&scenario, "exposure").await, 0);
+    assert_eq!(count_events(&scenario, "count").await, 0);
+
+    scenario.app.execute("reindex table inbox").await;
+    for service in &services {
+        service.wait_for_status("healthy").await;
+    }
+    scenario
+        .wait_for("select from inboxd.events where kind = 'count'")
+        .await;
+    assert_eq!(count_events(&scenario, "exposure").await, 1);
+    assert_eq!(scenario.deliver(1).await, Ok(0));
+}
+
+#[tokio::test]
+async fn a_uuidv7_inbox_has_one_gap_and_no_run_until_the_test_passes() {
+    let scenario = with_incomplete_index(&[UUIDV7]).await;
+    let services = [scenario.serve().await];
+    services[0].wait_for_status("failing").await;
+    let runs = count_runs(&scenario).await;
+    let status = assert_stays_failing(&scenario, &services).await;
+    assert_eq!(count_runs(&scenario).await, runs);
+    let remedy = status["problems"][0]["remedy"].as_str().unwrap();
+    assert!(remedy.contains("`reindex table") && !remedy.contains("inboxd repair"));
+
+    assert_eq!(scenario.inboxd(&["run"]).run().await.code, Some(1));
+    assert_eq!(count_events(&scenario, "exposure").await, 0);
+    scenario.app.execute("reindex table inbox").await;
+    services[0].wait_for_status("healthy").await;
+    assert_eq!(count_events(&scenario, "exposure").await, 1);
+}
+
+#[tokio::test]
+async fn a_test_that_is_under_way_does_not_let_another_one_pass_for_lack_of_a_row() {
+    let scenario = after_first_repair(&[]).await;
+    // The lock of src/service/postgres/advisory_locks.rs, and the rows that a test would pick.
+    let test = "select pg_advisory_xact_lock(x'696e627b'::int, 'inbox'::regclass::int);
+        select from inbox for update";
+    let _other_test = scenario.open_transaction(test).await;
+    assert_eq!(scenario.problems().await, [NOT_RECOGNISED]);
+}
+
+#[tokio::test]
+#[ignore = "slow"]
+async fn partitions_come_and_go_and_another_inbox_is_healthy_while_the_test_fails() {
+    let scenario = after_first_repair(&["--retention=1d", "--removal-delay=0s"]).await;
+    scenario.ok(&["init", "--inbox=other", "--ahead=2"]).await;
+    // Each day's first row is missing from its index, so the test fails on the following day too.
+    for day in 2..=5 {
+        let partition = format!("inbox_2027_03_0{day}");
+        let ready = format!(
+            "update pg_index set indisready = not indisready where indrelid = '{partition}'::regclass"
+        );
+        let insert = insert(day * 10).replace(" on conflict do nothing", "");
+        for statement in [&ready, &insert, &ready] {
+            attempt(&scenario.admin, statement).await.unwrap();
+        }
+
+        scenario.skip_days(1);
+        let run = scenario.inboxd(&["run", "--json"]).run().await;
+        let created = ["inbox", "other"].map(|name| format!("{name}_2027_03_0{}", day + 3));
+        assert_eq!(run.done("create"), created);
+        assert!(run.done("filter").contains(&"inbox".into()), "{run:?}");
+        assert_eq!(scenario.problems().await, [NOT_RECOGNISED]);
+    }
+    assert!(!scenario.exists("inbox_2027_03_02").await);
+    assert_eq!(count_events(&scenario, "exposure").await, 0);
+    let repairs_of_other =
+        "select count(*) from inboxd.events where kind = 'repair' and inboxes = '{public.other}'";
+    assert_eq!(scenario.app.value::<i64>(repairs_of_other).await, 0);
+}
+
+#[tokio::test]
+#[ignore = "slow"]
+async fn a_disabled_trigger_is_repaired_at_once_three_times_during_the_backoff() {
+    let scenario = after_first_repair(&[]).await;
+    let service = scenario.serve().await;
+    for _ in 0..3 {
+        let disable = "alter table inbox disable trigger inboxd_guard";
+        scenario.app.execute(disable).await;
+        let is_enabled = "select from pg_trigger
+            where tgrelid = 'inbox'::regclass and tgname = 'inboxd_guard' and tgenabled = 'A'";
+        scenario.wait_for(is_enabled).await;
+        let now = scenario.server.clock.now();
+        service.status_after("/observed_at", now).await;
+    }
+}
+
+#[tokio::test]
+#[ignore = "slow"]
+async fn a_single_failed_test_is_repaired_at_once_and_again_after_two_quiet_hours() {
+    let scenario = Scenario::inbox().await;
+    scenario.live_days(1).await;
+    // The filter lacks the only row of yesterday, so a repair helps.
+    let outwit_filter = async |number| {
+        let id = message_id(number);
+        let row = format!(
+            "delete from inbox; insert into inbox values ('{id}', 'test', null, '2027-03-01')"
+        );
+        scenario.admin.execute(&without_guard(&row)).await;
+        assert_eq!(scenario.problems().await, [NOT_RECOGNISED]);
+        scenario.inboxd(&["run"]).run().await.code == Some(0)
+    };
+
+    assert!(outwit_filter(2).await);
+    assert!(!outwit_filter(3).await, "a passed test keeps the backoff");
+    scenario.server.clock.step(TimeDelta::minutes(2));
+    scenario.run().await;
+
+    scenario.server.clock.step(TimeDelta::hours(2));
+    assert!(outwit_filter(4).await);
+    scenario.server.clock.step(TimeDelta::minutes(2));
+    assert!(outwit_filter(5).await, "the backoff has started afresh");
+}
+
+/// Delivers the text ids with these numbers, and returns how many were accepted as new.
+async fn deliver_text_ids(scenario: &Scenario, first: u32, last: u32) -> u64 {
+    let insert = format!(
+        "insert into inbox (message_id) select md5(number::text)
+         from generate_series({first}, {last}) as number on conflict do nothing"
+    );
+    attempt(&scenario.app, &insert).await.unwrap()
+}
+
+#[tokio::test]
+async fn after_a_change_of_the_collation_the_steps_in_the_docs_list_all_doubled_messages() {
+    let scenario = Scenario::empty().await;
+    if scenario.admin.lacks("a database with ICU", 15).await {
+        return;
+    }
+    let icu = "locale_provider icu icu_locale 'en'";
+    let scenario = scenario.in_new_database(icu).await;
+    let table = "create table inbox (message_id text primary key)";
+    scenario.app.execute(table).await;
+    let adopt = ["adopt", "--inbox=inbox", "--yes", "--ahead=2"];
+    scenario.ok(&adopt).await;
+    deliver_text_ids(&scenario, 1, 1000).await;
+    scenario.live_days(2).await;
+    deliver_text_ids(&scenario, 1001, 2000).await;
+
+    let column = match scenario.admin.major_version().await {
+        ..17 => "daticulocale",
+        _ => "datlocale",
+    };
+    let sort_digits_as_numbers =
+        format!("update pg_database set {column} = 'en-u-kn-true' where datname = 'shop'");
+    scenario.admin.execute(&sort_digits_as_numbers).await;
+    // Only new sessions use the new collation, so this test leaves the pools alone from here on.
+    let across = deliver_text_ids(&scenario, 1, 1000).await;
+    let within = deliver_text_ids(&scenario, 1001, 2000).await;
+    assert!(across > 0 && within > 0, "{across}, {within}");
+    let reindex = async || attempt(&scenario.app, "reindex table inbox").await;
+    assert_eq!(reindex().await, Err("23505".into()));
+
+    let docs = include_str!("../../../docs/troubleshooting.md");
+    let (_, section) = docs.split_once("## Damaged indexes").unwrap();
+    let script = section.split("```").nth(1).unwrap().strip_prefix("sql");
+    scenario.app.psql(script.unwrap()).await.unwrap();
+    reindex().await.unwrap();
+
+    let listed = attempt(&scenario.app, "table doubled_messages").await;
+    assert_eq!(listed, Ok(across + within));
+    scenario.live_days(1).await;
+    assert_eq!(deliver_text_ids(&scenario, 1, 2000).await, 0);
+}
