@@ -1,4 +1,4 @@
--- definitions: statements that recreate what `create table … (like …)` does not copy, such as
+-- definitions: statements that recreate what `create table new (like old)` does not copy, such as
 -- grants and triggers. They refer to the table by name, so they apply to a new table that takes the
 -- name.
 -- The query reads the table `inbox`, or the one named with `set inboxd."table" = 'orders'`.

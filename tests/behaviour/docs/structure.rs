@@ -161,6 +161,23 @@ fn only_postgres_and_adopt_build_the_sql_of_the_service() {
     }
 }
 
+/// A database in another encoding than UTF-8 can refuse any other character, even in a comment.
+/// The health checks and the runs store their texts in the history.
+#[test]
+fn our_sql_and_the_texts_that_we_store_are_ascii() {
+    let mut sources = [files("sql", "sql"), files("migrations", "sql")].concat();
+    for module in ["inbox", "inspect", "history", "run", "health", "commands"] {
+        sources.extend(files(&format!("src/service/{module}"), "rs"));
+    }
+    for file in sources {
+        let text = fs::read_to_string(&file).unwrap();
+        let mut lines = text
+            .lines()
+            .filter(|line| !line.trim_start().starts_with("//"));
+        assert_eq!(lines.find(|line| !line.is_ascii()), None, "{file:?}");
+    }
+}
+
 #[tokio::test]
 async fn each_catalog_query_runs_in_psql_as_it_stands() {
     let scenario = Scenario::inbox().await;

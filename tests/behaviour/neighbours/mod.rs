@@ -10,6 +10,7 @@ mod replication;
 mod restores;
 mod roles;
 mod standbys;
+mod unusual_databases;
 
 use crate::support::comparison::*;
 

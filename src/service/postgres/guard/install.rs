@@ -46,17 +46,9 @@ pub(crate) fn triggers_sql(inbox: &Inbox) -> Sql {
 /// Creates or replaces the sequence and the functions of a guard, and sets their privileges.
 pub(crate) fn create_objects_sql(guard: &mut Guard) -> Vec<Sql> {
     let mut statements = create_sequence_sql(guard);
+    statements.extend(functions::create_sql(FixedFunction::KeepKey, &guard.names));
     statements.extend(guard.save_sql());
-
-    let names = &guard.names;
-    statements.extend(functions::create_sql(FixedFunction::KeepKey, names));
-    statements.extend([
-        grants::revoke_all_on_function_sql(&names.guard()),
-        sql!(
-            "grant execute on function {function}() to public",
-            function = names.day_function()
-        ),
-    ]);
+    statements.push(grants::revoke_all_on_function_sql(&guard.names.guard()));
 
     // `create or replace` keeps old privileges, so restore any that the owner has lost.
     for function in guard.parent.functions() {

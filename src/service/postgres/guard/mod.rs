@@ -105,7 +105,12 @@ impl Guard {
         let functions = self.functions_sql();
         self.state.checksum = guard_checksum(&functions.to_string());
         self.state.day_checksum = day_checksum(self.state.open);
-        vec![functions, self.state_comment_sql()]
+        // An event trigger may revoke this privilege whenever a function is created or replaced.
+        let grant = sql!(
+            "grant execute on function {function}() to public",
+            function = self.names.day_function()
+        );
+        vec![functions, self.state_comment_sql(), grant]
     }
 
     /// Returns the statement that raises the guard's sequence to the latest day that has rows.
