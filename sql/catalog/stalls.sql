@@ -24,19 +24,24 @@ select
   activity.wait_event is not distinct from 'SyncRep' as is_committing,
   case
     when awaited.locktype is not null then format(
-      'Session %s waits for a lock on %s, because of session %s.', writer.pid,
+      'Session %s waits for a lock on %s, because of %s.', writer.pid,
       coalesce(awaited.relation::regclass::text, case awaited.locktype
         when 'advisory' then 'a message or another advisory key' else 'a row'
       end),
-      array_to_string(blocked.blockers, ', '))
+      (select string_agg(case pid when 0 then 'a prepared transaction' else 'session ' || pid end,
+         ' and ')
+       from unnest(blocked.blockers) as blocker (pid)))
     when activity.wait_event = 'SyncRep'
       then format('Session %s waits for a synchronous standby (SyncRep).', writer.pid)
   end as wait,
   -- Most locks can pass from one transaction to the next during a wait. So the wait was for the
-  -- present blockers only if it is for a transaction's end, or since they have been idle.
+  -- present blockers only if it is for a transaction's end, or since they have been idle or
+  -- prepared. A prepared transaction has the pid 0.
   greatest(0, 1000 * extract(epoch from clock_timestamp() - case
     when awaited.waitstart is null then null
     when awaited.locktype = 'transactionid' then awaited.waitstart
+    when blocked.blockers = '{0}'
+      then (select greatest(awaited.waitstart, max(xact.prepared)) from pg_prepared_xacts as xact)
     else (
       select greatest(awaited.waitstart, max(blocker.state_change))
       from pg_stat_activity as blocker

@@ -11,7 +11,10 @@ use std::{
 };
 
 use super::{Problem, ProblemKind};
-use crate::service::postgres::catalog::{blockers::Blocker, stalls::Writer};
+use crate::service::postgres::catalog::{
+    blockers::{Blocker, END_PREPARED},
+    stalls::Writer,
+};
 
 /// A blockage is reported once it has lasted this long.
 pub(super) const PATIENCE: Duration = Duration::from_secs(30);
@@ -95,6 +98,7 @@ struct Count {
     /// Whether the transactions with which it began had all been replaced when it was last seen.
     has_changed_hands: bool,
     detail: String,
+    blames_prepared: bool,
 }
 
 /// A blockage as one look has found it.
@@ -103,6 +107,8 @@ struct Sighting {
     blockers: Vec<String>,
     /// Sentences that describe it.
     causes: Vec<String>,
+    /// Whether the oldest blocker is a prepared transaction, which has no session.
+    blames_prepared: bool,
 }
 
 impl Blockages {
@@ -165,10 +171,10 @@ impl Blockages {
         let is_reported = |count: &&Count| count.continues() && self.is_too_long(&count.period);
         if let Some(watch) = self.watches.get(&inbox) {
             if let Some(lock) = watch.lock.as_ref().filter(is_reported) {
-                return Some(lock_problem(&lock.detail));
+                return Some(lock.explain(lock_problem()));
             }
             if let Some(wait) = watch.wait.as_ref().filter(is_reported) {
-                return Some(waiting_consumers_problem(&wait.detail));
+                return Some(wait.explain(waiting_consumers_problem()));
             }
         }
         let hang = self.hanging_commits.as_ref()?;
@@ -235,6 +241,7 @@ impl Look {
         Some(Sighting {
             blockers: self.lockers.iter().map(|it| it.id.clone()).collect(),
             causes: vec![format!("{oldest}.")],
+            blames_prepared: oldest.is_prepared(),
         })
     }
 
@@ -253,6 +260,7 @@ impl Look {
             waiters.iter().any(|it| it.blockers.contains(&pid))
                 && waiters.iter().all(|it| it.id != other.id)
         });
+        sighting.blames_prepared = heads.clone().next().is_some_and(Blocker::is_prepared);
         for head in heads {
             if sighting.blockers.len() < MAX_NAMED {
                 sighting.causes.push(format!("{head}."));
@@ -274,7 +282,7 @@ impl Look {
             .collect();
         (!blockers.is_empty()).then(|| Sighting {
             blockers,
-            causes: Vec::new(),
+            ..Sighting::default()
         })
     }
 
@@ -345,7 +353,17 @@ impl Count {
             has_changed_hands: blockers.values().all(|since| *since > start),
             blockers,
             detail: sighting.causes.join("\n"),
+            blames_prepared: sighting.blames_prepared,
         }
+    }
+
+    /// Adds the causes to a problem. A prepared transaction also needs another remedy.
+    fn explain(&self, problem: Problem) -> Problem {
+        let problem = problem.detail(&self.detail);
+        if self.blames_prepared {
+            return problem.remedy(END_PREPARED);
+        }
+        problem
     }
 
     fn lasted(&self) -> Duration {
@@ -360,20 +378,17 @@ impl Count {
     }
 }
 
-fn lock_problem(detail: &str) -> Problem {
+fn lock_problem() -> Problem {
     Problem::failing(ProblemKind::Lock, "inserts are waiting for a lock")
-        .detail(detail)
         .remedy("Inserts will continue when the blocking transaction ends.")
 }
 
-fn waiting_consumers_problem(detail: &str) -> Problem {
-    Problem::failing(ProblemKind::Stall, NOBODY_COMMITS)
-        .detail(detail)
-        .remedy(
-            "Look up these sessions in pg_stat_activity. If the blocking one is idle in its \
+fn waiting_consumers_problem() -> Problem {
+    Problem::failing(ProblemKind::Stall, NOBODY_COMMITS).remedy(
+        "Look up these sessions in pg_stat_activity. If the blocking one is idle in its \
              transaction, restart its application, which may be a frozen consumer. If the wait \
              event is SyncRep, end no session, but make the synchronous standby available again.",
-        )
+    )
 }
 
 fn hanging_commit_problem() -> Problem {

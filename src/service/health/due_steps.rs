@@ -10,8 +10,14 @@ use crate::service::{
     inbox::{Bound, Day, Inbox, Partition, PartitionBy, Stage},
     plan::{Action, Phase, Step, Target, plan},
     postgres::{
-        RunRecord, StepRecord, catalog::statistics::StatisticsByTable, ddl::lock_limits,
-        remedy_sql, store::runs::Retry,
+        RunRecord, StepRecord,
+        catalog::{
+            blockers::{END_PREPARED, blames_prepared},
+            statistics::StatisticsByTable,
+        },
+        ddl::lock_limits,
+        remedy_sql,
+        store::runs::Retry,
     },
     run::{Observation, command::Command, standbys},
 };
@@ -91,6 +97,9 @@ impl<'a> DueSteps<'a> {
         let step_error = self.errors_of_due_steps(phase).first().copied();
         let run_error = self.last_run.and_then(|run| run.error.as_ref());
         match step_error.or(run_error) {
+            Some(error) if blames_prepared(error) => {
+                problem.caused_by(&without_hint(error)).remedy(END_PREPARED)
+            }
             Some(error) if phase == Phase::Provide && self.may_need_longer_wait(error) => {
                 let remedy = format!("inboxd will try again automatically. {ALLOW_LONGER_WAIT}");
                 problem.caused_by(error).remedy(remedy)
@@ -406,6 +415,9 @@ impl<'a> DueSteps<'a> {
     }
 
     fn remedy_for_removal(&self, error: &Error) -> String {
+        if blames_prepared(error) {
+            return END_PREPARED.into();
+        }
         let cure = match error.kind {
             _ if self.may_need_longer_wait(error) => ALLOW_LONGER_WAIT,
             ErrorKind::Busy => {
@@ -487,12 +499,9 @@ impl<'a> DueSteps<'a> {
             ));
         }
 
-        if self.has_failed(Phase::Close) {
-            let problem = problem.detail(
-                "Partitions still expire, unless an open transaction has kept inboxd from closing \
-                 them to inserts.",
-            );
-            let Some(retry) = self.first_retry() else {
+        if let Some(error) = self.errors_of_due_steps(Phase::Close).first() {
+            let problem = problem.detail(self.effect_on_expiry(error));
+            let Some(retry) = self.first_retry().filter(|_| !blames_prepared(error)) else {
                 return problem;
             };
             return problem.remedy(format!(
@@ -512,6 +521,22 @@ impl<'a> DueSteps<'a> {
                  in progress, run {run}. If the disk is saturated, slowing the consumers down \
                  shortens the build."
             ))
+    }
+
+    /// A partition's retention period starts when it is closed, which precedes the filter's build.
+    fn effect_on_expiry(&self, error_of_closing: &Error) -> &'static str {
+        let is_left_open = |partition: &Partition| {
+            partition.range.ends_by(self.observation.now) && partition.retained_from.is_none()
+        };
+        if !self.inbox.attached().any(is_left_open) {
+            "Partitions still expire."
+        } else if error_of_closing.kind == ErrorKind::Busy {
+            "The partitions that are still open for inserts cannot expire until the transaction \
+             ends, so the inbox keeps growing."
+        } else {
+            "The partitions that are still open for inserts cannot expire until the error is \
+             fixed, so the inbox keeps growing."
+        }
     }
 
     /// Warns if many buckets of the filter have overflowed. Only a rebuild brings them back.
@@ -590,7 +615,8 @@ impl<'a> DueSteps<'a> {
     }
 }
 
-/// Omits PostgreSQL's hint. It suggests `drop … cascade`, which drops the user's objects.
+/// Omits the hint, because the problem has a remedy. PostgreSQL's hint can suggest
+/// `drop … cascade`, which drops the user's objects.
 fn without_hint(error: &Error) -> Error {
     Error {
         hint: None,

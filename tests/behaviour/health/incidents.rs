@@ -2,10 +2,7 @@
 
 use serde_json::Value;
 
-use crate::support::{
-    Server,
-    scenario::{FIRST_PARTITION, Scenario, attempt, commit, insert, message_id},
-};
+use crate::support::scenario::{FIRST_PARTITION, Scenario, commit, insert, message_id};
 
 async fn first_problem(scenario: &Scenario) -> Value {
     scenario.inboxd(&["status", "--json"]).run().await.json()["problems"][0].take()
@@ -142,25 +139,6 @@ async fn an_old_snapshot_that_blocks_a_removal_is_named_and_consumers_are_not() 
     let detail = first_problem(&scenario).await["detail"].to_string();
     assert!(
         detail.contains("(report,") && !detail.contains("(app,"),
-        "{detail}"
-    );
-}
-
-#[tokio::test]
-#[ignore = "slow"]
-async fn a_prepared_transaction_that_blocks_a_removal_is_named() {
-    let scenario = Scenario::on(Server::start(&[("max_prepared_transactions", "1")])).await;
-    scenario
-        .ok(&["init", "--retention=1d", "--removal-delay=0s"])
-        .await;
-    scenario.live_days(1).await;
-    let prepare = "begin; table inbox; prepare transaction 'forgotten'";
-    attempt(&scenario.app, prepare).await.unwrap();
-    scenario.skip_days(2);
-    scenario.run().await;
-    let detail = first_problem(&scenario).await["detail"].to_string();
-    assert!(
-        detail.contains("prepared transaction 'forgotten'"),
         "{detail}"
     );
 }

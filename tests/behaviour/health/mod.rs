@@ -7,6 +7,7 @@ mod doubled;
 mod history;
 mod incidents;
 mod numbers;
+mod prepared_transactions;
 mod sabotage;
 mod slow_inserts;
 mod stalls;

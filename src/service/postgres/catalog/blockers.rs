@@ -31,6 +31,11 @@ const STRONG_MODES: [&str; 4] = [
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 const MAX_NAMED: usize = 3;
 
+/// The remedy for anything that a prepared transaction blocks.
+pub(crate) const END_PREPARED: &str = "End the prepared transaction with `commit prepared` or \
+    `rollback prepared`. Its coordinator, such as the application's transaction manager, should \
+    decide which, because other databases may have committed their part of it.";
+
 /// The kinds of transaction that can block a statement.
 #[derive(Clone, Copy)]
 pub(crate) enum WaitsFor {
@@ -121,7 +126,8 @@ pub(crate) async fn explain(
     name(&blockers, error)
 }
 
-/// Adds the first few of these transactions to an error.
+/// Adds the first few of these transactions to an error. If the oldest is a prepared transaction,
+/// the hint says how to end it.
 pub(crate) fn name(blockers: &[Blocker], mut error: Error) -> Error {
     let mut details: Vec<String> = error.detail.iter().cloned().collect();
     for blocker in blockers.iter().take(MAX_NAMED) {
@@ -134,7 +140,15 @@ pub(crate) fn name(blockers: &[Blocker], mut error: Error) -> Error {
     if !details.is_empty() {
         error.detail = Some(details.join("; "));
     }
+    if blockers.first().is_some_and(Blocker::is_prepared) {
+        return error.with_hint(END_PREPARED);
+    }
     error
+}
+
+/// Whether [`name`] has blamed this error on a prepared transaction.
+pub(crate) fn blames_prepared(error: &Error) -> bool {
+    error.hint.as_deref() == Some(END_PREPARED)
 }
 
 /// Returns the transactions that were open for at least half of a statement's wait.
@@ -265,6 +279,10 @@ impl Blocker {
         self.is_autovacuum && !self.is_freeze_due
     }
 
+    pub(crate) fn is_prepared(&self) -> bool {
+        self.gid.is_some()
+    }
+
     fn is_inboxd(&self) -> bool {
         self.application.as_deref() == Some("inboxd")
     }
@@ -292,9 +310,7 @@ impl Blocker {
                  `select pg_terminate_backend({pid})`. Never end a session whose wait event is \
                  SyncRep, because a failover could then lose its commit"
             ),
-            None => format!(
-                "{choices}. Its owner can end it with `commit prepared` or `rollback prepared`"
-            ),
+            None => format!("{choices}. {}", END_PREPARED.trim_end_matches('.')),
         }
     }
 
