@@ -19,3 +19,15 @@ updates:
     schedule: { interval: monthly }
     groups:
       actions: { patterns: ["*"] }
+
+  - package-ecosystem: docker
+    directory: /deploy
+    schedule: { interval: monthly }
+
+  - package-ecosystem: docker-compose
+    directory: /deploy
+    schedule: { interval: monthly }
+    ignore:
+      # A new major version cannot read the data in an existing volume.
+      - dependency-name: postgres
+        update-types: ["version-update:semver-major"]

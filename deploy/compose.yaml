@@ -49,7 +49,7 @@ services:
     restart: unless-stopped
 
   prometheus:
-    image: prom/prometheus:v3.5.0
+    image: prom/prometheus:v3.13.2
     configs:
       - { source: prometheus.yml, target: /etc/prometheus/prometheus.yml }
     volumes:
@@ -59,7 +59,7 @@ services:
     restart: unless-stopped
 
   grafana:
-    image: grafana/grafana:12.1.0
+    image: grafana/grafana:12.4.9
     environment:
       GF_SECURITY_ADMIN_PASSWORD: *password
     configs:

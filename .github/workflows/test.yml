@@ -25,7 +25,7 @@ jobs:
       - uses: Swatinem/rust-cache@v2
       # Debian 12 has Node.js 18, which is too old for the tests.
       - uses: actions/setup-node@v7
-        with: { node-version: 20 }
+        with: { node-version: 24 }
       - uses: mamba-org/setup-micromamba@v3
         with: { init-shell: none }
       # Runs tests/quick first. For the other tests, it installs Java and Maven from Debian, Go from
@@ -50,6 +50,6 @@ jobs:
         with: { init-shell: none }
       # PostgreSQL 19 comes from npm.
       - uses: actions/setup-node@v7
-        with: { node-version: 20 }
+        with: { node-version: 24 }
       - run: tests/setup postgresql ${{ matrix.postgresql }}
       - run: tests/on-postgresql ${{ matrix.postgresql }} --locked -- --test-threads=8

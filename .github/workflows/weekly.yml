@@ -29,7 +29,7 @@ jobs:
       - uses: actions/checkout@v7
       - run: rustup toolchain install stable
       - uses: actions/setup-node@v7
-        with: { node-version: 20 }
+        with: { node-version: 24 }
       - uses: mamba-org/setup-micromamba@v3
         with: { init-shell: none }
       - run: tests/setup ci

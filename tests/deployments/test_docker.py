@@ -3,6 +3,8 @@ import argparse
 import re
 import tarfile
 
+import yaml
+
 from support import DEPLOY, PROGRAM, REMOTE_HOST, ROOT, DeploymentTest, Image, Postgres, run
 
 # Prints the arguments of `docker run`, and the variables that it could pass on.
@@ -27,6 +29,21 @@ def docker_run(url):
 class Docker(DeploymentTest):
     def test_hadolint_accepts_the_file(self):
         run("hadolint", DEPLOY / "Dockerfile")
+
+    def test_the_program_is_built_on_the_debian_release_that_it_runs_on(self):
+        build, final = re.findall(r"^FROM (\S+)", (DEPLOY / "Dockerfile").read_text(), re.M)
+        releases = {"trixie": "debian13", "forky": "debian14"}
+        self.assertIn(releases[build.split("-")[-1]], final)
+
+    def test_each_mount_has_an_absolute_target_because_buildah_refuses_any_other(self):
+        targets = re.findall(r"--mount=\S*target=(\S+)", (DEPLOY / "Dockerfile").read_text())
+        self.assertEqual({target[0] for target in targets}, {"/"})
+
+    def test_dependabot_watches_the_dockerfile_and_the_compose_file(self):
+        updates = yaml.safe_load((ROOT / ".github/dependabot.yml").read_text())["updates"]
+        folders = {update["package-ecosystem"]: update["directory"] for update in updates}
+        for ecosystem, name in ("docker", "Dockerfile"), ("docker-compose", "compose.yaml"):
+            self.assertTrue((ROOT / folders[ecosystem].lstrip("/") / name).exists(), ecosystem)
 
     def test_the_image_has_the_licence_files_of_the_archive(self):
         dockerfile = (DEPLOY / "Dockerfile").read_text()

@@ -180,6 +180,17 @@ class Helm(DeploymentTest):
                 if kind == "Service":
                     self.assertEqual(item["spec"]["selector"]["app.kubernetes.io/instance"], name)
 
+    def test_the_job_gives_up_before_helm_does_and_is_removed_after_a_day(self):
+        spec = self.render()["Job", "inboxd-init"]["spec"]
+        del spec["template"]
+        self.assertEqual(spec, {"backoffLimit": 2, "ttlSecondsAfterFinished": 86400})
+
+    def test_a_variable_in_extra_env_replaces_the_address_of_the_image(self):
+        variable = {"name": "INBOXD_HTTP__LISTEN", "value": "[::]:8087"}
+        objects = self.render(f"--set-json=extraEnv={json.dumps([variable])}")
+        _, environment = self.resolve(objects, ("Deployment", "inboxd"), {"inboxd": {}})
+        self.assertEqual(environment["INBOXD_HTTP__LISTEN"], "[::]:8087")
+
     def test_the_chart_has_the_version_of_the_program(self):
         chart = yaml.safe_load((CHART / "Chart.yaml").read_text())
         self.assertEqual([chart["version"], chart["appVersion"]], [VERSION, VERSION])

@@ -21,7 +21,9 @@ secretKey: ""
 # These URLs are also mounted as files. If a Secret is missing, only its own database is affected.
 databases: []
 
-# The contents of the configuration file, in TOML. deploy/inboxd.toml describes all settings.
+# The contents of the configuration file, in TOML. deploy/inboxd.toml describes all settings. The
+# image's variable INBOXD_HTTP__LISTEN overrides `[http] listen`, so set that variable in extraEnv
+# instead, for example to "[::]:8087" in a cluster that has only IPv6.
 config: ""
 
 image:

@@ -12,6 +12,10 @@ apiVersion: batch/v1
 kind: Job
 {{ include "inboxd.metadata" (set $this "name" (print (include "inboxd.name" $this) "-init")) }}
 spec:
+  {{- /* With an unreachable database, three attempts end long before Helm stops waiting. */}}
+  {{- /* There is no deadline, because `inboxd init` may wait for a run or rebuild a filter. */}}
+  backoffLimit: 2
+  ttlSecondsAfterFinished: 86400
   template:
     metadata:
       labels: {{ merge $labels $.Values.podLabels $.Values.commonLabels | toJson }}
