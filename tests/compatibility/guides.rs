@@ -6,7 +6,6 @@ use std::{fs::Permissions, os::unix::fs::PermissionsExt, path::Path, process::St
 use chrono::{NaiveDate, TimeDelta, TimeZone, Utc};
 use tokio::{
     io::{AsyncBufReadExt, AsyncWriteExt, BufReader, Lines},
-    net::TcpStream,
     process::{Child, ChildStdout, Command},
     time::timeout,
 };
@@ -114,11 +113,6 @@ impl Shell {
     }
 
     async fn run(&mut self, command: &str) -> String {
-        if command.starts_with("curl") {
-            // A reader takes longer to type the command than the service takes to start.
-            let connect = async || TcpStream::connect(("127.0.0.1", self.port)).await.ok();
-            eventually("the service listens", connect).await;
-        }
         let command = &command.replace(":8087", &format!(":{}", self.port));
         let script = format!("{{ {command}\n}} </dev/null 2>&1; echo '{END_OF_OUTPUT}'\n");
         let input = self.process.stdin.as_mut().unwrap();

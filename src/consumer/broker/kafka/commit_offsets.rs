@@ -5,8 +5,9 @@
 //! 3. [`move_back_where_ahead`] repeats that commit if the background commit cannot replace it.
 //! 4. [`commit_end_where_missing`] commits when a group that starts at the end gets a partition.
 //!
-//! None of them waits for the broker's answer, which would stop the polling of all partitions while
-//! commits fail. librdkafka logs a failure, and the health follows the background commit.
+//! None of them waits for the answer to a commit, which would stop the polling of all partitions
+//! while commits fail. librdkafka logs a failure, and the health follows the background commit.
+//! A rebalance can still wait for the broker, because 4 first asks it for offsets.
 
 use std::time::Duration;
 

@@ -32,6 +32,8 @@ pub(crate) fn properties(inbox: &Inbox, target: &Target) -> Properties {
     Properties {
         retries: 4,
         waits_for: WaitsFor::Users,
+        // Checking the bounds does read the partition. But its duplicates are accepted until it is
+        // attached, so the step must not wait for a long slot, or back off for hours.
         reads_whole_partitions: false,
         history,
     }
