@@ -119,6 +119,10 @@ impl Error {
         self.sqlstate.as_deref() == Some("28000")
     }
 
+    pub(crate) fn has_dependent_objects(&self) -> bool {
+        self.sqlstate.as_deref() == Some("2BP01")
+    }
+
     pub(crate) fn is_unique_violation(&self) -> bool {
         self.sqlstate.as_deref() == Some("23505")
     }

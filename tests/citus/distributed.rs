@@ -217,19 +217,16 @@ async fn the_recipe_changes_the_number_of_shards_and_keeps_messages_policy_and_h
 }
 
 #[tokio::test]
-async fn the_recipe_removes_a_distributed_inbox_although_it_has_no_triggers() {
+async fn the_steps_remove_a_distributed_inbox_although_it_has_no_triggers() {
     let cluster = Cluster::with_inbox().await;
     cluster.ok(&["policy", "--keep-while=false"]).await;
-    let recipe = scripts("operations.md", "Removing an inbox")[0]
-        .replace("public.inbox", "public.tenant_inbox")
-        .replace("prefix=inbox", "prefix=tenant_inbox");
-    for assignment in ["schema=", "prefix="] {
-        let wrong = recipe.replace(assignment, &format!("{assignment}wrong_"));
-        let output = cluster.shell(&wrong, &[]).await;
-        assert!(output.stderr.starts_with(b"No inbox has"), "{output:?}");
-    }
+    let steps = scripts("operations.md", "Removing an inbox");
+    let remove_inbox = steps[0].replace("public.inbox", "public.tenant_inbox");
+    // The inbox has no guard, so the last command finds nothing.
+    let output = cluster.shell(&remove_inbox, &[]).await;
+    let errors = String::from_utf8_lossy(&output.stderr);
+    assert!(errors.contains("is not an inbox"), "{output:?}");
+    assert!(!cluster.exists("tenant_inbox").await);
 
-    succeeded(cluster.shell(&recipe, &[]).await);
-    // This fails unless the schema is empty.
-    cluster.app.execute("drop schema inboxd_partitions").await;
+    succeeded(cluster.shell(&steps[1], &[]).await);
 }

@@ -63,6 +63,9 @@ pub(super) struct Arguments {
 pub(super) enum Command {
     /// Create the inbox tables and their partitions.
     ///
+    /// The column message_id has the type uuid. For text ids, create the table yourself, and then
+    /// run `inboxd adopt`.
+    ///
     /// It is safe to run this command again.
     #[command(after_help = "Examples:
   inboxd init
@@ -264,6 +267,9 @@ pub(super) enum Command {
     /// partitioned by UUIDv7 ids rejects inserts instead.
     ///
     /// The policy is deleted. The output and the history have the command that restores it.
+    ///
+    /// If the table has been dropped, this command also drops its duplicate filter, sequence and
+    /// functions, and lists them.
     Unmanage(RequiredTable),
     /// Print the completion script for a shell.
     #[command(after_help = "Example:

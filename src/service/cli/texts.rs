@@ -224,9 +224,12 @@ pub(super) fn replaced_reason(reason: &str) -> String {
 pub(super) fn unmanaged(unmanaged: &Unmanaged) -> String {
     let mut text = format!(
         "inboxd no longer manages {}. If your configuration file or environment variables name \
-         this table, remove those settings.",
+         this table, remove those settings, and restart the service.",
         unmanaged.inbox
     );
+    for object in &unmanaged.dropped {
+        text += &format!("\nDropped the {} {}.", object.kind, object.name);
+    }
     if let Some(command) = &unmanaged.adopt_again {
         text += &adopt_again(command);
     }

@@ -1,5 +1,7 @@
 //! `inboxd unmanage`: stops maintaining an inbox. Duplicates are still refused. Once the partitions
 //! are used up, the last one takes all new messages, except that a UUIDv7 inbox rejects them.
+//!
+//! If the table is gone, the command also drops the objects that it has left.
 
 use chrono::{DateTime, Utc};
 use serde::Serialize;
@@ -9,10 +11,11 @@ use crate::service::{
     adopt::adopt_again,
     error::{Error, Result},
     format,
-    inbox::{Inbox, QualifiedName},
+    inbox::{Inbox, Parent, QualifiedName},
     postgres::{
-        Session, Sql, catalog,
+        Session, Sql, Store, catalog,
         ddl::comments,
+        guard::leftovers::{self, Leftover},
         run_lock,
         store::{self, inboxes},
     },
@@ -20,35 +23,48 @@ use crate::service::{
 };
 
 /// A table that inboxd no longer manages.
-#[derive(Serialize)]
+#[derive(Default, Serialize)]
 pub(crate) struct Unmanaged {
     pub(crate) inbox: QualifiedName,
     /// `None` if inserts continue to work without maintenance.
     pub(crate) inserts_fail_from: Option<DateTime<Utc>>,
     /// The command that restores the policy. `None` if the table is gone, or had no readable one.
     pub(crate) adopt_again: Option<String>,
+    /// The objects that the command has dropped. There are none if the table exists.
+    pub(crate) dropped: Vec<Leftover>,
 }
 
 /// Removes inboxd's comments and its record of the inbox, even if the table is gone. Fails while a
-/// partition is on hold.
+/// partition is on hold, and if it finds nothing of such an inbox.
 pub(crate) async fn unmanage(context: &Context) -> Result<Unmanaged> {
     let mut session = context.database.connect().await?;
     run_lock::acquire(&mut session).await?;
     let observation = context.observe(&mut session).await?;
 
-    // If the named table is gone or has lost inboxd's comment, only its record is left to delete.
-    // The observation is limited to the scope, so an unusable table in it is the named one.
-    if let Some(name) = &context.scope.only
-        && !observation.unusable_tables.is_empty()
-        && !is_marked_as_managed(&mut session, name).await?
-    {
-        let unmanaged = Unmanaged {
+    if let Some(name) = &context.scope.only {
+        let table = catalog::find_table(&mut session, name).await?;
+        // The observation is limited to the scope, so an unusable table in it is the named one.
+        let has_only_record = !observation.unusable_tables.is_empty()
+            && !table.as_ref().is_some_and(Parent::is_managed);
+        let mut unmanaged = Unmanaged {
             inbox: name.clone(),
-            inserts_fail_from: None,
-            adopt_again: None,
+            ..Unmanaged::default()
         };
-        store::write(&mut session, unregister_sql(context, &unmanaged)).await?;
-        return Ok(unmanaged);
+        // This comes first, so that an obstacle to the cleanup cannot keep the status failing.
+        if has_only_record {
+            store::write(&mut session, unregister_sql(context, &unmanaged)).await?;
+        }
+        let mut had_consumer = false;
+        if table.is_none() {
+            unmanaged.dropped = drop_leftovers(&mut session, context, name).await?;
+            had_consumer = Store::open(&mut session)
+                .await?
+                .delete_consumer(name)
+                .await?;
+        }
+        if has_only_record || had_consumer || !unmanaged.dropped.is_empty() {
+            return Ok(unmanaged);
+        }
     }
 
     let now = observation.now;
@@ -72,6 +88,7 @@ pub(crate) async fn unmanage(context: &Context) -> Result<Unmanaged> {
             .runway_end(now)
             .filter(|end| !inbox.accepts_messages(*end)),
         adopt_again: has_policy.then(|| adopt_again(&context.database, &inbox).line()),
+        dropped: Vec::new(),
     };
     let mut statements = remove_comments_sql(&inbox);
     statements.extend(unregister_sql(context, &unmanaged));
@@ -79,9 +96,22 @@ pub(crate) async fn unmanage(context: &Context) -> Result<Unmanaged> {
     Ok(unmanaged)
 }
 
-async fn is_marked_as_managed(session: &mut Session, name: &QualifiedName) -> Result<bool> {
-    let table = catalog::find_table(session, name).await?;
-    Ok(table.is_some_and(|table| table.is_managed()))
+/// Drops the objects that a dropped table has left, and records that in the history.
+async fn drop_leftovers(
+    session: &mut Session,
+    context: &Context,
+    name: &QualifiedName,
+) -> Result<Vec<Leftover>> {
+    let dropped = leftovers::drop_all(session, name).await.map_err(|error| {
+        error.context(format!(
+            "the objects that {name} has left were not dropped, so repeat this command later"
+        ))
+    })?;
+    if !dropped.is_empty() {
+        let description = format!("drop the objects that {name} has left");
+        store::write(session, vec![context.event_sql(Some(name), description)]).await?;
+    }
+    Ok(dropped)
 }
 
 /// The statements that remove inboxd's comments from the partitions and from the table.

@@ -15,6 +15,7 @@ use crate::service::{
 };
 
 const IN_CONSUMER: &str = "Any logic that you still need belongs in the consumer";
+const UNCONFIGURE: &str = "remove it from inboxd's configuration, restart the service";
 const USE_NEWEST: &str = "Use the newest version of inboxd that has been used with this database.";
 
 /// Returns the problem that reports a defect. Its remedy has the SQL first, and then the advice.
@@ -237,15 +238,17 @@ fn advice(defect: &Defect, inbox: &QualifiedName, inboxd: &Command) -> Option<St
             "If the table was renamed, restore its old name, or change the name in inboxd's \
              settings. To create the table with the default columns, run {}, with the same \
              --partition-by and --consumer-roles as before. If it needs other columns, create it \
-             yourself, and adopt it with its former policy. If it was dropped on purpose, run \
-             {unmanage}.",
+             yourself, and adopt it with its former policy. If it was dropped on purpose, \
+             {UNCONFIGURE}, and run {unmanage}. Do not unmanage a table that may be restored: that \
+             drops the inbox's functions, which a dump of the table alone needs.",
             inboxd.with("init").with_inbox(inbox)
         ),
         Defect::NotManaged | Defect::OtherPartitionKey(_) => format!(
             "Correct inboxd's settings, or run {} to check whether the table can be converted into \
              an inbox. If it was created anew, by hand or by a tool such as Citus's \
              alter_distributed_table, adopt it with its former policy and restore its retention \
-             holds. If the table is meant to be an ordinary table, run {unmanage}.",
+             holds. If the table is meant to be an ordinary table, {UNCONFIGURE}, and run \
+             {unmanage}.",
             inboxd.with("adopt --dry-run").with_inbox(inbox)
         ),
         Defect::Unreadable(_) => {

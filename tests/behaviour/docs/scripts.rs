@@ -28,6 +28,7 @@ async fn with_an_empty_url_a_script_calls_no_program_even_if_it_is_pasted() {
         ("consumers.md", "Text ids", 0, "DATABASE_URL"),
         ("operations.md", "Keeping expired days", 1, "DATABASE_URL"),
         ("operations.md", "Removing an inbox", 0, "DATABASE_URL"),
+        ("operations.md", "Removing an inbox", 1, "DATABASE_URL"),
         ("replication.md", cleanup, 0, "SUBSCRIBER"),
         ("replication.md", switch, 0, "DATABASE_URL"),
         ("replication.md", switch, 0, "PUBLISHER"),
@@ -78,8 +79,9 @@ async fn the_removal_of_an_inbox_gives_up_on_a_busy_referenced_table_and_works_l
 
     let recipe = &scripts("operations.md", "Removing an inbox")[0];
     assert_gives_up(&scenario, "table orders", recipe).await;
-    succeeded(scenario.shell(recipe, &[]).await);
-    assert!(!scenario.exists("inbox").await);
+    let last_two_commands = &recipe[recipe.find("psql").unwrap()..recipe.rfind(')').unwrap()];
+    succeeded(scenario.shell(last_two_commands, &[]).await);
+    assert!(!scenario.exists("inboxd_partitions.inbox_latest").await);
 }
 
 #[tokio::test]

@@ -66,3 +66,38 @@ async fn the_recipe_archives_and_drops_only_the_partitions_that_inboxd_has_let_g
     let rows = format!("select count(*) from {FIRST_PARTITION} where topic = 'test'");
     assert_eq!(scenario.app.value::<i64>(&rows).await, 1);
 }
+
+#[tokio::test]
+async fn the_recipe_archives_only_the_tables_of_one_inbox_in_one_schema() {
+    let archive = &scripts("operations.md", "Keeping expired days")[1];
+    let scenario = Scenario::empty().await;
+    let schemas = "create schema public_reports; create schema inboxd_partitions;
+        create schema inboxd_partitions_archive";
+    scenario.app.execute(schemas).await;
+    let others = [
+        "public.sales_2026_12_01",
+        "public_reports.revenue_2026_12_01",
+        "public_reports.inbox_2026_12_01",
+        "inboxd_partitions_archive.inbox_2026_11_30",
+        "inboxd_partitions.inbox_backup_2027_01_09",
+        "inboxd_partitions.old_inbox_adopted",
+    ];
+    let kept = ["public.inbox_2026_12_01", "inboxd_partitions.inbox_adopted"];
+    for table in others.iter().chain(&kept) {
+        scenario
+            .app
+            .execute(&format!("create table {table} ()"))
+            .await;
+    }
+
+    for script in [archive, &archive.replace("inboxd_partitions", "public")] {
+        succeeded(scenario.shell(script, &[]).await);
+    }
+    for table in others.iter().chain(&kept) {
+        assert_eq!(
+            scenario.exists(table).await,
+            others.contains(table),
+            "{table}"
+        );
+    }
+}

@@ -127,6 +127,17 @@ impl Database {
             .collect()
     }
 
+    /// The sorted names of the relations, functions and schemas that do not belong to PostgreSQL.
+    pub(crate) async fn objects(&self) -> Vec<String> {
+        let query = "select array(select name from (
+                select relname::text, relnamespace from pg_class
+                union all select proname, pronamespace from pg_proc
+                union all select nspname, oid from pg_namespace
+            ) as objects (name, schema)
+            where schema::regnamespace::text !~ '^(pg_|information_schema)' order by name)";
+        self.value(query).await
+    }
+
     /// The first column of the one row that a query returns.
     #[track_caller]
     pub(crate) fn value<T>(&self, sql: &str) -> impl Future<Output = T>

@@ -16,7 +16,10 @@ use crate::service::{
     },
     error::{Error, ErrorKind, Result},
     inbox::{Identifier, Inbox, Parent, QualifiedName, Relation},
-    postgres::{Session, Sql, WaitsFor, ddl::keep_while, retries, sql, sql_file, store::inboxes},
+    postgres::{
+        Session, Sql, WaitsFor, ddl::keep_while, guard::leftovers, retries, sql, sql_file,
+        store::inboxes,
+    },
 };
 
 pub(super) struct GiveBack<'a> {
@@ -206,8 +209,7 @@ pub(super) fn remove_column_step(
 /// This has a transaction of its own. After a rollback to a savepoint, a consumer keeps its lock on
 /// the sequence but not on the table, so a wait for it with the table locked would deadlock.
 pub(super) async fn drop_guard(session: &mut Session, table: &Parent) {
-    let drop = sql!(sql_file!("adopt/drop_guard"), name = Sql::json(&table.name));
-    if let Err(error) = session.execute_as(&table.owner, vec![drop]).await {
+    if let Err(error) = leftovers::drop_all(session, &table.name).await {
         let cause = error.detail.unwrap_or(error.message);
         tracing::warn!(
             "the guard trigger's functions and other objects are no longer used, but could not be \

@@ -54,6 +54,8 @@ pub(crate) enum Awaited<'a> {
     LockOfSession(i32),
     /// One of inboxd's advisory locks.
     AdvisoryLock(i64),
+    /// The release of all locks on the relations with these oids.
+    LocksOn(&'a [u32]),
     /// The end of the long transactions that use a table.
     Transactions(&'a Parent, WaitsFor),
     /// The end of a vacuum or an index build on a table.
@@ -91,6 +93,10 @@ pub(crate) async fn find(session: &mut Session, awaited: Awaited<'_>) -> Result<
         }
         Awaited::AdvisoryLock(key) => {
             read_locks(session, &sql!("granted and advisory_key = {key}", key)).await?
+        }
+        Awaited::LocksOn(oids) => {
+            let condition = sql!("granted and table_oid in ({oids})", oids = oids.to_vec());
+            read_locks(session, &condition).await?
         }
         Awaited::Transactions(table, waits_for) => {
             let mut found =

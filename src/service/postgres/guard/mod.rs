@@ -4,6 +4,7 @@
 pub(crate) mod attachments;
 pub(super) mod filter;
 mod install;
+pub(crate) mod leftovers;
 mod segment_sql;
 pub(super) mod writers;
 

@@ -94,6 +94,16 @@ pub(crate) fn confirm_unique_sql(ids: Vec<Uuid>, at: DateTime<Utc>) -> Sql {
     )
 }
 
+/// Deletes the name that the library has registered for the only consumer of an inbox.
+pub(super) fn delete_consumer_sql(inbox: &QualifiedName) -> Sql {
+    sql!(
+        "delete from inboxd.consumers where inbox = format('%I.%I', {schema}, {name})
+         returning name",
+        schema = inbox.schema,
+        name = inbox.name,
+    )
+}
+
 /// Deletes all that the control tables know about an inbox and its partitions, except history.
 pub(crate) fn delete_sql(name: &QualifiedName) -> Sql {
     // The key of the deduplication gap must match `problems::gap_key`.

@@ -229,6 +229,12 @@ impl<'a> Store<'a> {
         self.read_value(webhooks::select_status_sql(id)).await
     }
 
+    /// Deletes the name of an inbox's only consumer, and returns whether it had one.
+    pub(crate) async fn delete_consumer(&mut self, inbox: &QualifiedName) -> Result<bool> {
+        let name: Option<String> = self.read_value(inboxes::delete_consumer_sql(inbox)).await?;
+        Ok(name.is_some())
+    }
+
     /// Executes statements in one transaction.
     pub(crate) async fn write(&mut self, statements: Vec<Sql>) -> Result<()> {
         if statements.is_empty() {
