@@ -40,8 +40,10 @@ select
   greatest(0, 1000 * extract(epoch from clock_timestamp() - case
     when awaited.waitstart is null then null
     when awaited.locktype = 'transactionid' then awaited.waitstart
-    when blocked.blockers = '{0}'
-      then (select greatest(awaited.waitstart, max(xact.prepared)) from pg_prepared_xacts as xact)
+    when blocked.blockers = '{0}' then (
+      select greatest(awaited.waitstart, max(xact.prepared))
+      from pg_prepared_xacts as xact where xact.database = current_database()
+    )
     else (
       select greatest(awaited.waitstart, max(blocker.state_change))
       from pg_stat_activity as blocker

@@ -41,30 +41,12 @@ pub(crate) async fn unmanage(context: &Context) -> Result<Unmanaged> {
     run_lock::acquire(&mut session).await?;
     let observation = context.observe(&mut session).await?;
 
-    if let Some(name) = &context.scope.only {
-        let table = catalog::find_table(&mut session, name).await?;
-        // The observation is limited to the scope, so an unusable table in it is the named one.
-        let has_only_record = !observation.unusable_tables.is_empty()
-            && !table.as_ref().is_some_and(Parent::is_managed);
-        let mut unmanaged = Unmanaged {
-            inbox: name.clone(),
-            ..Unmanaged::default()
-        };
-        // This comes first, so that an obstacle to the cleanup cannot keep the status failing.
-        if has_only_record {
-            store::write(&mut session, unregister_sql(context, &unmanaged)).await?;
-        }
-        let mut had_consumer = false;
-        if table.is_none() {
-            unmanaged.dropped = drop_leftovers(&mut session, context, name).await?;
-            had_consumer = Store::open(&mut session)
-                .await?
-                .delete_consumer(name)
-                .await?;
-        }
-        if has_only_record || had_consumer || !unmanaged.dropped.is_empty() {
-            return Ok(unmanaged);
-        }
+    // The observation is limited to the scope, so an unusable table in it is the named one.
+    let is_unusable = !observation.unusable_tables.is_empty();
+    if let Some(name) = &context.scope.only
+        && let Some(unmanaged) = clean_up(&mut session, context, name, is_unusable).await?
+    {
+        return Ok(unmanaged);
     }
 
     let now = observation.now;
@@ -96,22 +78,40 @@ pub(crate) async fn unmanage(context: &Context) -> Result<Unmanaged> {
     Ok(unmanaged)
 }
 
-/// Drops the objects that a dropped table has left, and records that in the history.
-async fn drop_leftovers(
+/// Deletes the record of a table that is gone or has lost inboxd's comment. If it is gone, this
+/// also drops what it has left. `None` if there was nothing to do.
+async fn clean_up(
     session: &mut Session,
     context: &Context,
     name: &QualifiedName,
-) -> Result<Vec<Leftover>> {
-    let dropped = leftovers::drop_all(session, name).await.map_err(|error| {
-        error.context(format!(
-            "the objects that {name} has left were not dropped, so repeat this command later"
-        ))
-    })?;
-    if !dropped.is_empty() {
-        let description = format!("drop the objects that {name} has left");
-        store::write(session, vec![context.event_sql(Some(name), description)]).await?;
+    is_unusable: bool,
+) -> Result<Option<Unmanaged>> {
+    let table = catalog::find_table(session, name).await?;
+    let mut unmanaged = Unmanaged {
+        inbox: name.clone(),
+        ..Unmanaged::default()
+    };
+
+    // The record goes first, so that an obstacle to the drop cannot keep the status failing.
+    let has_record = is_unusable && !table.as_ref().is_some_and(Parent::is_managed);
+    if has_record {
+        store::write(session, unregister_sql(context, &unmanaged)).await?;
     }
-    Ok(dropped)
+    if table.is_some() {
+        return Ok(has_record.then_some(unmanaged));
+    }
+
+    unmanaged.dropped = leftovers::drop_all(session, name)
+        .await
+        .map_err(|error| error.context(format!("none of the objects of {name} was dropped")))?;
+    let mut store = Store::open(session).await?;
+    let had_consumer = store.delete_consumer(name).await?;
+    if unmanaged.dropped.is_empty() {
+        return Ok((has_record || had_consumer).then_some(unmanaged));
+    }
+    let event = context.event_sql(Some(name), format!("drop the objects that {name} has left"));
+    store.write(vec![event]).await?;
+    Ok(Some(unmanaged))
 }
 
 /// The statements that remove inboxd's comments from the partitions and from the table.

@@ -386,8 +386,8 @@ fn lock_problem() -> Problem {
 fn waiting_consumers_problem() -> Problem {
     Problem::failing(ProblemKind::Stall, NOBODY_COMMITS).remedy(
         "Look up these sessions in pg_stat_activity. If the blocking one is idle in its \
-             transaction, restart its application, which may be a frozen consumer. If the wait \
-             event is SyncRep, end no session, but make the synchronous standby available again.",
+         transaction, restart its application, which may be a frozen consumer. If the wait event \
+         is SyncRep, end no session, but make the synchronous standby available again.",
     )
 }
 

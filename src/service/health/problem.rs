@@ -214,7 +214,8 @@ impl Problem {
         };
         problem.detail(
             "As a test, inboxd inserted a stored message again, and the inbox accepted it as a new \
-             message. This problem lasts until the test passes.",
+             message. This problem lasts until the test passes, and inboxd makes the test only if \
+             it is connected as the inbox's owner.",
         )
     }
 

@@ -1,7 +1,8 @@
 //! Decides which inboxes get a test insert in a health check, and remembers the results.
 //!
 //! A test that passed is repeated after a change of the catalog, after a run, and according to its
-//! [`TestSchedule`]. A failed test is repeated in each check, even if another process has sent it.
+//! [`TestSchedule`]. A failed test is repeated in each check, even if it has failed in another
+//! process.
 
 use std::{
     collections::{BTreeSet, HashMap},
@@ -26,7 +27,7 @@ use crate::service::{
         citus,
         test_insert::{TestOutcome, may_test, test_disk},
     },
-    run::{Observation, test_result::test_and_record},
+    run::{Observation, failed_tests::test_and_record},
 };
 
 /// Before a failed test is reported as failing, the check watches this long for a new message.

@@ -22,7 +22,7 @@ pub(crate) enum Coverage {
     Nothing,
     /// The problems of the database and of the inboxes in the scope, except those with these keys.
     Problems { scope: Scope, except: Vec<String> },
-    /// The gaps with these keys, if the catalog shows their cause.
+    /// The gaps with these keys, except that of a failed test insert.
     Gaps { keys: Vec<String> },
 }
 

@@ -3,7 +3,7 @@
 //!
 //! A gap begins at the last time that its inbox was seen to refuse all duplicates. It ends
 //! with the first run that finds no cause any more. Only its end is an event in the history.
-//! The gap of a failed test insert is an exception, which `run/test_result.rs` begins and ends.
+//! The gap of a failed test insert is an exception, which `run/failed_tests.rs` begins and ends.
 
 use std::collections::HashMap;
 

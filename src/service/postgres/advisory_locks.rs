@@ -25,9 +25,6 @@ pub(super) const SEQUENCE_LOCKS: i32 = 0x696e_6279;
 /// The first key of the two-key advisory lock that picks the inboxd process that calls a webhook.
 pub(super) const WEBHOOK_LOCKS: i32 = SEQUENCE_LOCKS + 1;
 
-/// The first key of the two-key advisory lock that allows one test insert into an inbox at a time.
-pub(super) const TEST_LOCKS: i32 = SEQUENCE_LOCKS + 2;
-
 /// The error message of [`acquire`] spells this time out.
 const MAX_WAIT: Duration = Duration::from_secs(600);
 const POLL_INTERVAL: Duration = Duration::from_millis(200);

@@ -5,10 +5,7 @@ use std::time::Duration;
 
 use chrono::{DateTime, Utc};
 
-use super::{
-    Role, Script, Session, Sql, ToSql, advisory_locks::TEST_LOCKS, catalog, citus, ddl::partitions,
-    sql, sql_file,
-};
+use super::{Role, Script, Session, Sql, ToSql, catalog, citus, ddl::partitions, sql, sql_file};
 use crate::service::{
     error::{Error, ErrorKind, Result},
     inbox::{DAY_COLUMN, Identifier, Inbox, Partition},
@@ -36,7 +33,7 @@ pub(crate) enum TestOutcome {
 }
 
 impl TestOutcome {
-    /// Whether the inbox has refused the duplicate, after an earlier test had failed.
+    /// Whether this test has passed after an earlier one had failed.
     pub(crate) fn ends_gap(&self, inbox: &Inbox) -> bool {
         inbox.has_failed_test && !matches!(self, Self::Skipped)
     }
@@ -70,7 +67,7 @@ pub(crate) async fn test_disk(
     }
 }
 
-/// Runs the test insert, and returns its error if it fails. `run/test_result.rs` records the
+/// Runs the test insert, and returns its error if it fails. `run/failed_tests.rs` records the
 /// result.
 ///
 /// An old row can violate a constraint that was added as `not valid`, which says nothing about new
@@ -144,13 +141,8 @@ async fn insert_again(
     searches: Vec<Sql>,
 ) -> Result<TestOutcome> {
     let role = Role::owner(&inbox.parent.owner);
-    let mut statements = Vec::new();
-    if inbox.has_failed_test {
-        statements.push(wait_for_other_tests_sql(inbox));
-    }
-    statements.push(test_insert_sql(inbox, searches));
-    let script =
-        Script::transaction(role, statements).with_timeouts(LOCK_TIMEOUT, STATEMENT_TIMEOUT);
+    let script = Script::transaction(role, vec![test_insert_sql(inbox, searches)])
+        .with_timeouts(LOCK_TIMEOUT, STATEMENT_TIMEOUT);
     match session.execute(&script).await {
         Ok(()) => Ok(TestOutcome::Passed),
         Err(error) if error.kind == ErrorKind::Busy => Ok(TestOutcome::Skipped),
@@ -160,15 +152,6 @@ async fn insert_again(
             ..error
         }),
     }
-}
-
-/// A test skips the row that another test has locked, so it could pass while that row still fails.
-fn wait_for_other_tests_sql(inbox: &Inbox) -> Sql {
-    sql!(
-        "select pg_advisory_xact_lock({TEST_LOCKS}, {table}::oid::integer)",
-        table = inbox.parent.oid,
-        TEST_LOCKS,
-    )
 }
 
 /// Builds the test insert, which repeats a stored row if it finds one.
@@ -276,11 +259,18 @@ fn find_violation_sql(inbox: &Inbox, partition: &Partition, condition: &str) -> 
 /// Returns the PL/pgSQL that picks a stored row of `partition`, unless one was found already. It
 /// locks the row: if that were deleted meanwhile, the test would see a false failure.
 fn find_sample_sql(inbox: &Inbox, partition: &Partition) -> Sql {
+    // After a failure, another row could pass while the locked one still fails.
+    let if_locked = if inbox.has_failed_test {
+        ""
+    } else {
+        "skip locked"
+    };
     sql!(
         "if not found then
            select * into sample from {inbox} as stored where {within} and row({key}) is not null
-           limit 1 for update skip locked;
+           limit 1 for update {if_locked};
          end if;",
+        if_locked = Sql::fixed(if_locked),
         inbox = inbox.name(),
         within = partitions::within_sql(partition.range, inbox),
         key = inbox.key.names(),

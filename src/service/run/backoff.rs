@@ -80,15 +80,16 @@ pub(crate) fn retry_after_failure(
 ///
 /// 1. A failure marks it at once if the test has not failed in the last two hours.
 /// 2. Any other failure does so only two minutes after the last mark. That time doubles with each
-///    further mark, up to two hours.
+///    further mark, up to two hours. It never does so during a pause, when no repair would follow.
 ///
-/// The mark waits and not the repair, because no partition is opened or closed while it stands.
-pub(super) fn mark_after_failed_test(marks: &Marks) -> Option<Mark> {
+/// The mark waits and not the repair, because no test is made, and no partition is opened or
+/// closed, while it stands.
+pub(super) fn mark_after_failed_test(marks: &Marks, is_paused: bool) -> Option<Mark> {
     let is_recent = |at: DateTime<Utc>| marks.now - at < LONGEST_BACKOFF;
     match marks.last_at {
         Some(last_at) if marks.failing_until.is_some_and(is_recent) => {
             let backoff = backoff_after(marks.count.saturating_sub(1));
-            (marks.now >= last_at + backoff).then_some(Mark::Repeated)
+            (marks.now >= last_at + backoff && !is_paused).then_some(Mark::Repeated)
         }
         Some(_) | None => Some(Mark::First),
     }
@@ -143,7 +144,7 @@ mod tests {
         let mut found = Vec::new();
         for minute in (0..minutes).filter(|minute| is_failing(*minute)) {
             marks.now = DateTime::UNIX_EPOCH + TimeDelta::minutes(minute);
-            if let Some(mark) = mark_after_failed_test(&marks) {
+            if let Some(mark) = mark_after_failed_test(&marks, false) {
                 marks.count = match mark {
                     Mark::First => 1,
                     Mark::Repeated => marks.count + 1,
@@ -181,6 +182,6 @@ mod tests {
     fn a_gap_without_a_recorded_mark_gets_its_first_one_at_once() {
         let mut marks = Marks::default();
         marks.failing_until = Some(marks.now);
-        assert_eq!(mark_after_failed_test(&marks), Some(Mark::First));
+        assert_eq!(mark_after_failed_test(&marks, false), Some(Mark::First));
     }
 }

@@ -6,6 +6,7 @@ pub(crate) mod clock_check;
 pub(crate) mod command;
 mod context;
 pub(crate) mod control_schema;
+pub(crate) mod failed_tests;
 mod journal;
 mod observe;
 mod order;
@@ -13,7 +14,6 @@ mod passes;
 pub(crate) mod record;
 mod rules;
 pub(crate) mod standbys;
-pub(crate) mod test_result;
 
 pub(crate) use self::{
     context::Context,

@@ -15,11 +15,11 @@ use uuid::Uuid;
 
 use super::{
     Context, Observation, apply_settings, backoff, control_schema,
+    failed_tests::test_and_record,
     journal::{Journal, error_unless_unreachable},
     order, record,
     rules::{self, Decision, Reason, Situation, StartedBy, find_failure},
     standbys::{self, Standbys},
-    test_result::test_and_record,
 };
 use crate::service::{
     error::{Error, ErrorKind, Result},

@@ -22,7 +22,7 @@ pub(super) enum RunReason {
     UrgentStep(Step),
     /// The service has settings for this inbox, and has not stored them yet.
     PendingSettings(QualifiedName),
-    /// An inbox has begun or ceased to accept duplicates. Only a run records that in the history.
+    /// The catalog shows that a deduplication gap has begun or ended. Only a run records that.
     DeduplicationGap {
         /// The deduplication gap's key in `inboxd.problems`.
         key: String,

@@ -166,14 +166,25 @@ fn only_postgres_and_adopt_build_the_sql_of_the_service() {
 #[test]
 fn our_sql_and_the_texts_that_we_store_are_ascii() {
     let mut sources = [files("sql", "sql"), files("migrations", "sql")].concat();
-    for module in ["inbox", "inspect", "history", "run", "health", "commands"] {
-        sources.extend(files(&format!("src/service/{module}"), "rs"));
+    for layer in LAYERS
+        .iter()
+        .filter(|layer| !["config", "server"].contains(layer))
+    {
+        sources.extend(files(&format!("src/service/{layer}"), "rs"));
     }
+    // These have texts that are only printed, or only test data.
+    let exempt = [
+        "warnings.rs",
+        "breaking_statements.rs",
+        "store/events.rs",
+        "tests.rs",
+    ];
+    sources.retain(|file| !exempt.iter().any(|name| file.ends_with(name)));
+
     for file in sources {
         let text = fs::read_to_string(&file).unwrap();
-        let mut lines = text
-            .lines()
-            .filter(|line| !line.trim_start().starts_with("//"));
+        let code = text.lines().take_while(|line| *line != "mod tests {");
+        let mut lines = code.filter(|line| !line.trim_start().starts_with("//"));
         assert_eq!(lines.find(|line| !line.is_ascii()), None, "{file:?}");
     }
 }

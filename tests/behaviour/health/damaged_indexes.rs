@@ -146,13 +146,21 @@ async fn a_uuidv7_inbox_has_one_gap_and_no_run_until_the_test_passes() {
 }
 
 #[tokio::test]
-async fn a_test_that_is_under_way_does_not_let_another_one_pass_for_lack_of_a_row() {
+async fn a_lock_on_the_row_that_has_failed_does_not_let_the_test_pass() {
     let scenario = after_first_repair(&[]).await;
-    // The lock of src/service/postgres/advisory_locks.rs, and the rows that a test would pick.
-    let test = "select pg_advisory_xact_lock(x'696e627b'::int, 'inbox'::regclass::int);
-        select from inbox for update";
-    let _other_test = scenario.open_transaction(test).await;
+    let consumer = scenario.open_transaction("select from inbox for update");
+    let _consumer = consumer.await;
     assert_eq!(scenario.problems().await, [NOT_RECOGNISED]);
+}
+
+#[tokio::test]
+async fn the_test_passes_after_a_reindex_although_a_pause_allows_no_further_repair() {
+    let scenario = after_first_repair(&[]).await;
+    scenario.ok(&["pause", "--for=1h"]).await;
+    scenario.server.clock.step(TimeDelta::minutes(2));
+    assert_eq!(scenario.problems().await, [NOT_RECOGNISED]);
+    scenario.app.execute("reindex table inbox").await;
+    assert_eq!(scenario.problems().await, [""; 0]);
 }
 
 #[tokio::test]
@@ -164,7 +172,8 @@ async fn partitions_come_and_go_and_another_inbox_is_healthy_while_the_test_fail
     for day in 2..=5 {
         let partition = format!("inbox_2027_03_0{day}");
         let ready = format!(
-            "update pg_index set indisready = not indisready where indrelid = '{partition}'::regclass"
+            "update pg_index set indisready = not indisready
+             where indrelid = '{partition}'::regclass"
         );
         let insert = insert(day * 10).replace(" on conflict do nothing", "");
         for statement in [&ready, &insert, &ready] {
@@ -190,6 +199,7 @@ async fn partitions_come_and_go_and_another_inbox_is_healthy_while_the_test_fail
 async fn a_disabled_trigger_is_repaired_at_once_three_times_during_the_backoff() {
     let scenario = after_first_repair(&[]).await;
     let service = scenario.serve().await;
+    // The wait for each repair times out long before the backoff of two minutes ends.
     for _ in 0..3 {
         let disable = "alter table inbox disable trigger inboxd_guard";
         scenario.app.execute(disable).await;
@@ -228,10 +238,11 @@ async fn a_single_failed_test_is_repaired_at_once_and_again_after_two_quiet_hour
     assert!(outwit_filter(5).await, "the backoff has started afresh");
 }
 
-/// Delivers the text ids with these numbers, and returns how many were accepted as new.
+/// Delivers the messages with these numbers, and returns how many were accepted as new. Two
+/// consumers use each id.
 async fn deliver_text_ids(scenario: &Scenario, first: u32, last: u32) -> u64 {
     let insert = format!(
-        "insert into inbox (message_id) select md5(number::text)
+        "insert into inbox (consumer, message_id) select number % 2, md5((number / 2)::text)
          from generate_series({first}, {last}) as number on conflict do nothing"
     );
     attempt(&scenario.app, &insert).await.unwrap()
@@ -245,7 +256,8 @@ async fn after_a_change_of_the_collation_the_steps_in_the_docs_list_all_doubled_
     }
     let icu = "locale_provider icu icu_locale 'en'";
     let scenario = scenario.in_new_database(icu).await;
-    let table = "create table inbox (message_id text primary key)";
+    let table = "create table inbox (consumer int, message_id text,
+        primary key (consumer, message_id))";
     scenario.app.execute(table).await;
     let adopt = ["adopt", "--inbox=inbox", "--yes", "--ahead=2"];
     scenario.ok(&adopt).await;
@@ -261,6 +273,16 @@ async fn after_a_change_of_the_collation_the_steps_in_the_docs_list_all_doubled_
         format!("update pg_database set {column} = 'en-u-kn-true' where datname = 'shop'");
     scenario.admin.execute(&sort_digits_as_numbers).await;
     // Only new sessions use the new collation, so this test leaves the pools alone from here on.
+    // The test insert tries the oldest row, so redeliver messages until that row cannot be found.
+    for number in 1..100 {
+        if !scenario.problems().await.is_empty() {
+            break;
+        }
+        assert_eq!(deliver_text_ids(&scenario, number, number).await, 0);
+    }
+    scenario.inboxd(&["run"]).run().await;
+    assert_eq!(scenario.problems().await, [NOT_RECOGNISED]);
+
     let across = deliver_text_ids(&scenario, 1, 1000).await;
     let within = deliver_text_ids(&scenario, 1001, 2000).await;
     assert!(across > 0 && within > 0, "{across}, {within}");
@@ -276,5 +298,10 @@ async fn after_a_change_of_the_collation_the_steps_in_the_docs_list_all_doubled_
     let listed = attempt(&scenario.app, "table doubled_messages").await;
     assert_eq!(listed, Ok(across + within));
     scenario.live_days(1).await;
+    let in_two_partitions = "select from inbox group by consumer, message_id having count(*) > 1";
+    let left = attempt(&scenario.app, in_two_partitions).await.unwrap();
+    assert!(0 < left && left <= across, "{left}");
+    let counted = format!("inbox: {left} messages were accepted twice");
+    assert_eq!(scenario.problems().await, [counted]);
     assert_eq!(deliver_text_ids(&scenario, 1, 2000).await, 0);
 }

@@ -7,19 +7,23 @@ use crate::support::{
 
 #[tokio::test]
 async fn the_filter_is_built_although_an_event_trigger_revokes_execute_on_new_functions() {
-    for functions in [
-        "'function ' || object_identity",
-        "'all functions in schema ' || schema_name",
+    let new_function = "'function ' || (pg_event_trigger_ddl_commands()).object_identity";
+    for (functions, commands) in [
+        (new_function, "'create function'"),
+        (
+            "'all functions in schema inboxd_partitions'",
+            "'create function', 'drop table'",
+        ),
     ] {
         let scenario = Scenario::empty().await;
         let harden = format!(
             "create function harden() returns event_trigger language plpgsql as $$ begin
-                 execute 'revoke execute on '
-                     || (select {functions} from pg_event_trigger_ddl_commands()) || ' from public';
+                 execute 'revoke execute on ' || {functions} || ' from public';
              end $$;
-             create event trigger harden on ddl_command_end when tag in ('create function')
+             create event trigger harden on ddl_command_end when tag in ({commands})
                  execute function harden();
-             create role worker login"
+             create role worker login;
+             create schema inboxd_partitions authorization app"
         );
         scenario.admin.execute(&harden).await;
         let init = ["init", "--consumer-roles=worker", "--ahead=1"];

@@ -7,7 +7,7 @@
 //!
 //! None of them waits for the answer to a commit, which would stop the polling of all partitions
 //! while commits fail. librdkafka logs a failure, and the health follows the background commit.
-//! A rebalance can still wait for the broker, because 4 first asks it for offsets.
+//! A rebalance can still wait for the broker, because [`commit_end_where_missing`] reads offsets.
 
 use std::time::Duration;
 

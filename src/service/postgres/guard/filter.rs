@@ -9,7 +9,7 @@ use std::{cmp::Reverse, collections::BTreeSet, time::Duration};
 
 use serde::de::DeserializeOwned;
 
-use super::{Guard, segment_sql};
+use super::{Guard, keep_day_function_public_sql, segment_sql};
 use crate::service::{
     error::Result,
     inbox::{
@@ -256,6 +256,7 @@ pub(crate) async fn drop_old(
         ));
     }
     statements.extend(lock_limits::drop_table_sql(table));
+    statements.push(keep_day_function_public_sql(&guard.names));
     session.execute_as(&guard.parent.owner, statements).await
 }
 

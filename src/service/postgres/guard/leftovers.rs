@@ -1,7 +1,7 @@
 //! Drops the filters, the sequence and the functions that an undo or a dropped table has left.
 //!
-//! PostgreSQL records no dependency on the filter or the sequence. All objects are therefore dropped
-//! in one transaction without `cascade`, which fails if a table still uses one of the functions.
+//! PostgreSQL records no dependency on the filter or the sequence. So everything is dropped in one
+//! transaction without `cascade`, which fails if a table still uses one of the functions.
 
 use serde::{Deserialize, Serialize};
 
@@ -16,7 +16,8 @@ use crate::service::{
 };
 
 const IF_IN_USE: &str = "If the inbox still exists under another name, it needs these objects. \
-    Otherwise remove what depends on them, such as the trigger on a detached partition";
+    Otherwise remove what depends on them, such as the trigger on a detached partition, and \
+    repeat the command";
 
 /// A row of `sql/catalog/leftovers.sql`.
 #[derive(Deserialize, Serialize)]
@@ -33,20 +34,21 @@ pub(crate) struct Leftover {
 /// Drops what the guard of the former inbox `name` has left, and returns those objects.
 pub(crate) async fn drop_all(session: &mut Session, name: &QualifiedName) -> Result<Vec<Leftover>> {
     let table = [("table", name.to_string())];
-    let leftovers: Vec<Leftover> = session
+    let mut leftovers: Vec<Leftover> = session
         .read_catalog(sql_file!("catalog/leftovers"), &table)
         .await?;
+    let Some(owner) = leftovers.first().map(|first| first.owner.clone()) else {
+        return Ok(leftovers);
+    };
+    // If an earlier inbox of this name had another owner, the next call drops its objects.
+    leftovers.retain(|object| object.owner == owner);
 
-    // There are several owners only if several inboxes have had this name.
-    for objects in leftovers.chunk_by(|a, b| a.owner == b.owner) {
-        let drop = |it: &Leftover| Sql::from_catalog(&format!("drop {} {}", it.kind, it.name));
-        let role = Role::Owner(objects[0].owner.clone());
-        let script = Script::transaction(role, objects.iter().map(drop).collect());
-        if let Err(error) = session.execute(&script).await {
-            return Err(name_obstacle(session, objects, error).await);
-        }
+    let drop = |it: &Leftover| Sql::from_catalog(&format!("drop {} {}", it.kind, it.name));
+    let script = Script::transaction(Role::Owner(owner), leftovers.iter().map(drop).collect());
+    match session.execute(&script).await {
+        Ok(()) => Ok(leftovers),
+        Err(error) => Err(name_obstacle(session, &leftovers, error).await),
     }
-    Ok(leftovers)
 }
 
 async fn name_obstacle(session: &mut Session, objects: &[Leftover], error: Error) -> Error {
@@ -59,5 +61,6 @@ async fn name_obstacle(session: &mut Session, objects: &[Leftover], error: Error
     }
     let oids: Vec<u32> = objects.iter().map(|object| object.oid).collect();
     let holders = blockers::find(session, Awaited::LocksOn(&oids)).await;
+    let error = error.with_hint("Repeat the command later");
     blockers::name(&holders.unwrap_or_default(), error)
 }

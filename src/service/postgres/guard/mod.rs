@@ -106,11 +106,7 @@ impl Guard {
         let functions = self.functions_sql();
         self.state.checksum = guard_checksum(&functions.to_string());
         self.state.day_checksum = day_checksum(self.state.open);
-        // An event trigger may revoke this privilege whenever a function is created or replaced.
-        let grant = sql!(
-            "grant execute on function {function}() to public",
-            function = self.names.day_function()
-        );
+        let grant = keep_day_function_public_sql(&self.names);
         vec![functions, self.state_comment_sql(), grant]
     }
 
@@ -183,6 +179,21 @@ impl Guard {
             state = marker::encode(&self.state)
         )
     }
+}
+
+/// Lets all roles call the default of `inbox_day` again, if an event trigger has revoked that after
+/// an earlier statement. Otherwise inserts would fail, and the repair would discard the filter.
+fn keep_day_function_public_sql(names: &ObjectNames) -> Sql {
+    let function = names.day_function();
+    sql!(
+        "do $body$ begin
+  if not has_function_privilege('public', {signature}, 'execute') then
+    grant execute on function {function}() to public;
+  end if;
+end $body$",
+        signature = format!("{}()", function.quoted()),
+        function,
+    )
 }
 
 /// The PL/pgSQL statements that make the guard search all partitions, until a run has repaired it.

@@ -1,5 +1,7 @@
 //! The events that record when a failed test insert has marked a guard for repair. All inboxd
 //! processes compute the time of the next mark from them, in `run/backoff.rs`.
+//!
+//! The events are found by their texts, so a new wording or a renamed inbox restarts the backoff.
 
 use chrono::{DateTime, Utc};
 use serde::Deserialize;
@@ -44,7 +46,8 @@ pub(super) fn select_sql(inbox: &Inbox) -> Sql {
            (select clock_timestamp() from inboxd.problems
             where key = {gap} and title = {FAILED_TEST}),
            (select max(at) from inboxd.events
-            where kind = 'exposure' and {name} = any (inboxes) and strpos(detail, {FAILED_TEST}) > 0)
+            where kind = 'exposure' and {name} = any (inboxes)
+              and strpos(detail, {FAILED_TEST}) > 0)
          ) as failing_until
          from ({series}) as series",
         gap = gap_key(inbox),

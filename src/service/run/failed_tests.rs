@@ -30,20 +30,25 @@ pub(crate) async fn test_and_record(
         Ok(_) | Err(_) => Ok(()),
     };
     // An error such as a lock timeout must not hide the result. The next test repeats the write.
-    error_unless_unreachable(recorded)?;
+    if let Some(error) = error_unless_unreachable(recorded)? {
+        tracing::warn!(%error, inbox = %inbox.name(), "could not record the result of a test");
+    }
     result
 }
 
 /// Begins the gap unless it is open. If the backoff allows it, this also marks the guard as
 /// bypassed, so that it searches all partitions until a run has repaired it.
 async fn record_failure(session: &mut Session, inbox: &Inbox) -> Result<()> {
-    let history = Store::open(session).await?.marks(inbox).await?;
-    let mark = backoff::mark_after_failed_test(&history).filter(|_| inbox.guard.is_some());
+    let mut store = Store::open(session).await?;
+    let history = store.marks(inbox).await?;
+    let is_paused = store.pause().await?.is_some();
+    let mark =
+        backoff::mark_after_failed_test(&history, is_paused).filter(|_| inbox.guard.is_some());
     if inbox.has_failed_test && mark.is_none() {
         return Ok(());
     }
 
-    // These replace a gap with another cause, and make other processes wait for this transaction.
+    // The delete removes a gap that has another cause. Other processes wait for this row.
     let gap = [OpenProblem::failed_test(inbox)];
     let no_event = None;
     let mut statements = vec![
