@@ -200,6 +200,11 @@ async fn database_for(server: &Server, language: &str, snippet: &str) -> Databas
             .await
             .success();
     }
+    if snippet.contains("drop schema inboxd cascade") {
+        database.execute("drop table inbox").await;
+        let unmanage = inboxd(&database, &["unmanage", "--inbox=inbox"]);
+        unmanage.clock(&server.clock).run().await.success();
+    }
     if snippet.contains("set status") {
         database.execute("alter table inbox add status text").await;
     }
