@@ -251,7 +251,7 @@ async fn deliver_text_ids(scenario: &Scenario, first: u32, last: u32) -> u64 {
 #[tokio::test]
 async fn after_a_change_of_the_collation_the_steps_in_the_docs_list_all_doubled_messages() {
     let scenario = Scenario::empty().await;
-    if scenario.admin.lacks("a database with ICU", 15).await {
+    if scenario.admin.lacks_icu().await {
         return;
     }
     let icu = "locale_provider icu icu_locale 'en'";
@@ -292,7 +292,12 @@ async fn after_a_change_of_the_collation_the_steps_in_the_docs_list_all_doubled_
     let docs = include_str!("../../../docs/troubleshooting.md");
     let (_, section) = docs.split_once("## Damaged indexes").unwrap();
     let script = section.split("```").nth(1).unwrap().strip_prefix("sql");
-    scenario.app.psql(script.unwrap()).await.unwrap();
+    // The planner prefers the damaged indexes, as it does for a large inbox.
+    let script = format!(
+        "set enable_hashagg = off; set random_page_cost = 0; {}",
+        script.unwrap()
+    );
+    scenario.app.psql(&script).await.unwrap();
     reindex().await.unwrap();
 
     let listed = attempt(&scenario.app, "table doubled_messages").await;

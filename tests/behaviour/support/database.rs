@@ -188,24 +188,42 @@ impl Database {
     }
 
     /// Whether the server is older than the version that introduced a feature. If so, this reports
-    /// the case as not run, even if the test's output is captured, and for the summary of
-    /// `tests/all`.
+    /// the case as not run.
     pub(crate) async fn lacks(&self, feature: &str, since_version: i32) -> bool {
-        let version = self.major_version().await;
-        let is_older = version < since_version;
+        let is_older = self.major_version().await < since_version;
         if is_older {
-            // `tests/check-not-run` expects one line for each case.
-            let feature = feature.replace('\n', " ");
-            let note = format!(
-                "NOT RUN  on PostgreSQL {version}, a case with {feature}: needs {since_version}\n"
-            );
-            std::io::stderr().write_all(note.as_bytes()).unwrap();
-            if let Some(path) = std::env::var_os("CASES_NOT_RUN") {
-                let mut file = std::fs::File::options().append(true).open(path).unwrap();
-                file.write_all(note.as_bytes()).unwrap();
-            }
+            self.report_not_run(feature, &since_version.to_string())
+                .await;
         }
         is_older
+    }
+
+    /// As [`Database::lacks`], for a database with an ICU locale. Some builds have no ICU.
+    pub(crate) async fn lacks_icu(&self) -> bool {
+        let feature = "an ICU locale";
+        if self.lacks(feature, 15).await {
+            return true;
+        }
+        let query = "select exists (select from pg_collation where collname = 'en-x-icu')";
+        let has_icu: bool = self.value(query).await;
+        if !has_icu {
+            self.report_not_run(feature, "a build with ICU").await;
+        }
+        !has_icu
+    }
+
+    /// Reports a case even if the test's output is captured, and for the summary of `tests/all`.
+    async fn report_not_run(&self, feature: &str, need: &str) {
+        let version = self.major_version().await;
+        // `tests/check-not-run` expects one line for each case.
+        let feature = feature.replace('\n', " ");
+        let note =
+            format!("NOT RUN  on PostgreSQL {version}, a case with {feature}: needs {need}\n");
+        std::io::stderr().write_all(note.as_bytes()).unwrap();
+        if let Some(path) = std::env::var_os("CASES_NOT_RUN") {
+            let mut file = std::fs::File::options().append(true).open(path).unwrap();
+            file.write_all(note.as_bytes()).unwrap();
+        }
     }
 
     /// Whether the table `inbox` is an ordinary one.
