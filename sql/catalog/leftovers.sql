@@ -26,8 +26,16 @@ candidate as (
   union all
   select guard, our_role, 'pg_proc', oid, 3
   from guard join pg_proc on pronamespace = our_schema and proowner = our_role
-  where pronargs = 0 and starts_with(proname, prefix) and substr(proname, length(prefix) + 1)
-    in ('_guard', '_day', '_keep_key', '_note_change', '_check_ctid')
+  cross join substr(proname, length(prefix) + 1) as suffix
+  where pronargs = 0 and starts_with(proname, prefix) and (
+    suffix in ('_guard', '_day', '_keep_key')
+    -- Spare these two if a UUIDv7 inbox, which has no inbox_day, has taken them over.
+    or suffix in ('_note_change', '_check_ctid') and not exists (
+      select from pg_trigger join pg_proc as used on used.oid = tgfoid
+      where used.pronamespace = our_schema and used.proname = prefix || '_check_ctid'
+        and not exists (select from pg_attribute where attrelid = tgrelid and attname = 'inbox_day')
+    )
+  )
 )
 select candidate.oid::bigint, pg_get_userbyid(our_role) as owner, object.type as kind,
   object.identity as name

@@ -238,7 +238,7 @@ pub(super) enum Command {
         key: Vec<String>,
 
         /// Delete the message's row, so that its next delivery is processed again. Requires
-        /// `--reason`.
+        /// `--reason`. Ignores retention holds.
         #[arg(long, requires = "reason")]
         forget: bool,
 
@@ -268,7 +268,7 @@ pub(super) enum Command {
     ///
     /// The policy is deleted. The output and the history have the command that restores it.
     ///
-    /// If the table has been dropped, this command also drops its duplicate filter, sequence and
+    /// If the inbox has been dropped, this command also drops its duplicate filter, sequence and
     /// functions, and lists them.
     Unmanage(RequiredTable),
     /// Print the completion script for a shell.

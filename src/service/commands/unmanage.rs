@@ -1,7 +1,7 @@
 //! `inboxd unmanage`: stops maintaining an inbox. Duplicates are still refused. Once the partitions
 //! are used up, the last one takes all new messages, except that a UUIDv7 inbox rejects them.
 //!
-//! If the table is gone, the command also drops the objects that it has left.
+//! If the inbox was dropped, the command also drops the objects that it has left.
 
 use chrono::{DateTime, Utc};
 use serde::Serialize;
@@ -30,7 +30,7 @@ pub(crate) struct Unmanaged {
     pub(crate) inserts_fail_from: Option<DateTime<Utc>>,
     /// The command that restores the policy. `None` if the table is gone, or had no readable one.
     pub(crate) adopt_again: Option<String>,
-    /// The objects that the command has dropped. There are none if the table exists.
+    /// The objects that the command has dropped. There are none if the inbox exists.
     pub(crate) dropped: Vec<Leftover>,
 }
 
@@ -78,8 +78,8 @@ pub(crate) async fn unmanage(context: &Context) -> Result<Unmanaged> {
     Ok(unmanaged)
 }
 
-/// Deletes the record of a table that is gone or has lost inboxd's comment. If it is gone, this
-/// also drops what it has left. `None` if there was nothing to do.
+/// Deletes the record of a table that is gone or has lost inboxd's comment, and drops what a former
+/// inbox of this name has left. `None` if there was nothing to do.
 async fn clean_up(
     session: &mut Session,
     context: &Context,
@@ -97,7 +97,7 @@ async fn clean_up(
     if has_record {
         store::write(session, unregister_sql(context, &unmanaged)).await?;
     }
-    if table.is_some() {
+    if table.as_ref().is_some_and(Parent::uses_our_objects) {
         return Ok(has_record.then_some(unmanaged));
     }
 
@@ -105,7 +105,8 @@ async fn clean_up(
         .await
         .map_err(|error| error.context(format!("none of the objects of {name} was dropped")))?;
     let mut store = Store::open(session).await?;
-    let had_consumer = store.delete_consumer(name).await?;
+    // The registration keeps a second consumer away from a table that still takes inserts.
+    let had_consumer = table.is_none() && store.delete_consumer(name).await?;
     if unmanaged.dropped.is_empty() {
         return Ok((has_record || had_consumer).then_some(unmanaged));
     }

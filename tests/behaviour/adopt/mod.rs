@@ -6,7 +6,7 @@ mod evidence;
 mod forecast;
 mod keys;
 mod under_load;
-mod undo;
+pub(crate) mod undo;
 mod undo_compares;
 mod undo_twin;
 mod undo_under_load;
@@ -16,7 +16,7 @@ mod writes;
 
 use crate::support::scenario::{Scenario, attempt, insert};
 
-const TABLE: &str =
+pub(crate) const TABLE: &str =
     "create table inbox (message_id uuid primary key, topic text, done_at timestamptz)";
 
 async fn table_with_a_message() -> Scenario {
@@ -29,7 +29,7 @@ async fn table_with_a_message() -> Scenario {
 }
 
 /// Leaves the table as an adoption does that is killed after it has added its column.
-async fn begin_adoption(scenario: &Scenario) {
+pub(crate) async fn begin_adoption(scenario: &Scenario) {
     // A busy machine can exceed the default timeout, and psql does not retry as inboxd does.
     let dry_run = [
         "adopt",

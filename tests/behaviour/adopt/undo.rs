@@ -237,7 +237,7 @@ async fn an_undo_is_refused_with_the_remedy_before_it_changes_anything() {
 }
 
 /// Leaves an undo unfinished. A trigger of the test makes its first move fail.
-pub(super) async fn interrupt_undo(scenario: &Scenario) {
+pub(crate) async fn interrupt_undo(scenario: &Scenario) {
     let fail = "create function fail() returns trigger language plpgsql
             as 'begin raise data_corrupted; end';
         create trigger fail after insert on inbox for each row execute function fail()";

@@ -2,11 +2,16 @@
 
 use serde_json::json;
 
-use crate::support::{
-    Output,
-    scenario::{FIRST_PARTITION, Scenario, UUIDV7, attempt, commit, insert},
-    succeeded,
+use crate::{
+    adopt::{TABLE, begin_adoption, undo::interrupt_undo},
+    support::{
+        Output,
+        scenario::{FIRST_PARTITION, Scenario, UUIDV7, attempt, commit, insert},
+        succeeded,
+    },
 };
+
+const REGISTER: &str = "select inboxd.register_consumer('inbox', 'billing')";
 
 /// An inbox that has a filter.
 async fn with_filter() -> Scenario {
@@ -25,6 +30,13 @@ async fn unmanage_in_vain(scenario: &Scenario) -> Output {
     let output = unmanage(scenario).await;
     assert_eq!(scenario.app.objects().await, before, "{output:?}");
     output
+}
+
+/// Runs `inboxd unmanage`, which must fail, and leave the registration of [`REGISTER`] alone.
+async fn assert_nothing_to_unmanage(scenario: &Scenario) {
+    unmanage_in_vain(scenario).await.fails(1, "is not an inbox");
+    let consumers = attempt(&scenario.app, "table inboxd.consumers").await;
+    assert_eq!(consumers, Ok(1));
 }
 
 #[tokio::test]
@@ -135,10 +147,57 @@ async fn unmanage_drops_nothing_for_an_inbox_that_exists_under_any_name() {
     let output = unmanage_in_vain(&scenario).await;
     output.fails(1, "on table public.old depends on");
     assert!(!output.stderr.contains("CASCADE"), "{output:?}");
+}
 
-    let replace = "drop table old; create table inbox ()";
-    scenario.app.execute(replace).await;
-    unmanage_in_vain(&scenario).await.fails(1, "not an inbox");
+#[tokio::test]
+async fn unmanage_cleans_up_after_an_ordinary_table_has_taken_the_name() {
+    let scenario = with_filter().await;
+    scenario.app.execute(REGISTER).await;
+    let migration = format!("drop table inbox; {TABLE}; {}", insert(1));
+    scenario.app.execute(&migration).await;
+    let table = scenario.app.schema(&["--table=inbox"]).await;
+
+    unmanage(&scenario).await.success();
+    // This fails unless the schema is empty.
+    scenario.app.execute("drop schema inboxd_partitions").await;
+    assert_eq!(scenario.app.schema(&["--table=inbox"]).await, table);
+    assert_eq!(scenario.deliver(1).await, Ok(0));
+    assert_nothing_to_unmanage(&scenario).await;
+}
+
+#[tokio::test]
+async fn a_second_unmanage_fails_and_keeps_the_consumer_of_a_table_that_takes_inserts() {
+    let unmanage = "inboxd unmanage --inbox inbox";
+    let start_again = format!(
+        r#"psql "$DATABASE_URL" -c 'drop table inbox'; inboxd init {UUIDV7} || true; {unmanage}"#
+    );
+    for commands in [unmanage, "inboxd adopt --undo --inbox inbox", &start_again] {
+        let scenario = with_filter().await;
+        scenario.app.execute(REGISTER).await;
+        succeeded(scenario.shell(commands, &[]).await);
+        assert_nothing_to_unmanage(&scenario).await;
+    }
+}
+
+#[tokio::test]
+async fn unmanage_drops_nothing_that_a_stopped_adoption_or_undo_uses() {
+    // The adoption uses a function of the dropped inbox, whose guard has no trigger yet.
+    let scenario = with_filter().await;
+    scenario.app.execute(REGISTER).await;
+    let migration = format!("drop table inbox; {TABLE}; {}", insert(1));
+    scenario.app.execute(&migration).await;
+    begin_adoption(&scenario).await;
+    unmanage_in_vain(&scenario).await.success();
+    assert_nothing_to_unmanage(&scenario).await;
+
+    scenario.ok(&["adopt", "--inbox=inbox", "--yes"]).await;
+    scenario.live_days(2).await;
+    assert_eq!(scenario.deliver(2).await, Ok(1));
+    interrupt_undo(&scenario).await;
+    unmanage_in_vain(&scenario).await.success();
+    assert_nothing_to_unmanage(&scenario).await;
+    assert_eq!(scenario.deliver(1).await, Ok(0));
+    assert_eq!(scenario.deliver(2).await, Ok(0));
 }
 
 #[tokio::test]

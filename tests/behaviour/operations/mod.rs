@@ -20,6 +20,7 @@ mod repair;
 mod runs;
 mod schemas;
 mod secrets;
+mod starting_again;
 mod upgrades;
 mod uuidv7;
 mod wraparound;

@@ -130,7 +130,11 @@ impl Parent {
         self.objects.iter().flat_map(|objects| &objects.functions)
     }
 
+    /// A UUIDv7 inbox has no guard, even if a dropped inbox has left one under the same name.
     pub(crate) fn guard_function(&self) -> Option<&Function> {
+        if self.partition_by() == Some(PartitionBy::MessageId) {
+            return None;
+        }
         let objects = self.objects.as_ref()?;
         objects.function(&objects.names.guard())
     }
@@ -231,6 +235,12 @@ impl Parent {
             .stored_policy()
             .is_some_and(|stored| stored.table == self.name);
         has_own_policy || self.partition_relations.iter().any(Relation::is_marked)
+    }
+
+    /// Whether the table is an inbox, or has inboxd's triggers or a function behind `inbox_day`, as
+    /// after `inboxd unmanage` or during an adoption.
+    pub(crate) fn uses_our_objects(&self) -> bool {
+        self.is_managed() || self.objects.is_some() || self.default_function().is_some()
     }
 
     pub(crate) fn default_partition(&self) -> Option<&Relation> {
