@@ -110,6 +110,11 @@ impl Error {
         self.sqlstate.as_deref() == Some("53100")
     }
 
+    /// Whether the statement has exceeded its time limit, or somebody has cancelled it.
+    pub(crate) fn is_cancelled(&self) -> bool {
+        self.sqlstate.as_deref() == Some("57014")
+    }
+
     pub(crate) fn is_permission_denied(&self) -> bool {
         self.sqlstate.as_deref() == Some("42501")
     }

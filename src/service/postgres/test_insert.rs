@@ -20,8 +20,11 @@ const STATEMENT_TIMEOUT: Duration = Duration::from_secs(2);
 /// twice as much as PostgreSQL adds to a table at once.
 const LAST_PAGES: u32 = 128;
 
-/// A row that violates a check is looked for in this many pages at the start of each partition.
+/// A search of several partitions reads at most this many pages at the start of each.
 const FIRST_PAGES: u32 = 128;
+
+/// After a failure, this many partitions get a test each. With 365, a health check ran out of time.
+const OLDEST_PARTITIONS: usize = 16;
 
 pub(crate) enum TestOutcome {
     /// The test found no fault, or cannot be run on this inbox.
@@ -69,19 +72,88 @@ pub(crate) async fn test_disk(
 
 /// Runs the test insert, and returns its error if it fails. `run/failed_tests.rs` records the
 /// result.
-///
-/// An old row can violate a constraint that was added as `not valid`, which says nothing about new
-/// messages. In that case a second test, with the latest message, decides whether inserts fail.
 pub(crate) async fn test_insert(
     session: &mut Session,
     inbox: &Inbox,
     now: DateTime<Utc>,
 ) -> Result<TestOutcome> {
     let partitions = sampled_partitions(inbox, now);
-    let any_message = find_any_message_sql(inbox, &partitions);
+    let result = if inbox.has_failed_test {
+        test_after_failure(session, inbox, &partitions).await
+    } else {
+        test_recent_message(session, inbox, &partitions).await
+    };
+    match result {
+        Err(error) if error.kind == ErrorKind::Busy => Ok(TestOutcome::Skipped),
+        result => result,
+    }
+}
+
+/// Tests a row of each of the oldest partitions first. A day after an index was damaged, the recent
+/// messages have a sound one, and would pass.
+async fn test_after_failure(
+    session: &mut Session,
+    inbox: &Inbox,
+    partitions: &[&Partition],
+) -> Result<TestOutcome> {
+    let search = |partition: &Partition| find_in_first_pages_sql(inbox, partition, "true");
+    let used = used_partitions(session, partitions).await?;
+    let oldest_first = partitions.iter().rev().filter(|it| used.contains(&it.oid));
+    for partition in oldest_first.take(OLDEST_PARTITIONS) {
+        test_older_message(session, inbox, vec![search(partition)]).await?;
+    }
+    match test_recent_message(session, inbox, partitions).await {
+        // The usual search has no limit, so gigabytes of empty pages would keep the gap open.
+        Err(error) if error.is_cancelled() => {
+            let searches = find_any_message_sql(inbox, partitions, search);
+            test_older_message(session, inbox, searches).await
+        }
+        result => result,
+    }
+}
+
+/// The oids of the partitions that have pages. A new UUIDv7 inbox begins with many that have none.
+async fn used_partitions(session: &mut Session, partitions: &[&Partition]) -> Result<Vec<u32>> {
+    let query = sql!(
+        "select array(
+           select id from unnest(array[{oids}]::bigint[]) as id
+           where exists (select from pg_partition_tree(id) where pg_relation_size(relid) > 0)
+         )",
+        oids = partitions.iter().map(|it| it.oid).collect::<Vec<_>>()
+    );
+    session.fetch_value(&Role::Login, query).await
+}
+
+/// Like [`insert_again`], but passes despite an error that says nothing about new messages.
+async fn test_older_message(
+    session: &mut Session,
+    inbox: &Inbox,
+    searches: Vec<Sql>,
+) -> Result<TestOutcome> {
+    match insert_again(session, inbox, searches).await {
+        Err(error) if is_decisive(&error) => Err(error),
+        Ok(()) | Err(_) => Ok(TestOutcome::Passed),
+    }
+}
+
+/// Whether this error decides the whole test, whichever row has caused it.
+fn is_decisive(error: &Error) -> bool {
+    use ErrorKind::{AcceptedTwice, Busy, Unreachable};
+    matches!(error.kind, AcceptedTwice | Busy | Unreachable)
+}
+
+/// The usual test, with a row of the newest past partition that has one.
+///
+/// An old row can violate a constraint that was added as `not valid`, which says nothing about new
+/// messages. In that case a second test, with the latest message, decides whether inserts fail.
+async fn test_recent_message(
+    session: &mut Session,
+    inbox: &Inbox,
+    partitions: &[&Partition],
+) -> Result<TestOutcome> {
+    let any_message = find_any_message_sql(inbox, partitions, |it| find_sample_sql(inbox, it));
     let violation = match insert_again(session, inbox, any_message.clone()).await {
-        Ok(TestOutcome::Passed) => return test_unvalidated_checks(session, inbox).await,
-        Ok(outcome) => return Ok(outcome),
+        Ok(()) => return test_unvalidated_checks(session, inbox).await,
         Err(error) => error,
     };
     let Some(constraint_type) = violation.violated_constraint_type() else {
@@ -94,10 +166,8 @@ pub(crate) async fn test_insert(
         .map(|partition| find_latest_message_sql(inbox, partition, constraint_type))
         .collect();
     latest_message.extend(any_message);
-    match insert_again(session, inbox, latest_message).await? {
-        TestOutcome::Passed => Ok(TestOutcome::RedeliveriesFail(violation)),
-        outcome => Ok(outcome),
-    }
+    insert_again(session, inbox, latest_message).await?;
+    Ok(TestOutcome::RedeliveriesFail(violation))
 }
 
 /// Looks in every partition for a row that violates a `not valid` check, and inserts it again. The
@@ -111,47 +181,31 @@ async fn test_unvalidated_checks(session: &mut Session, inbox: &Inbox) -> Result
         let constraints = catalog::unvalidated(session, &inbox.parent).await?;
         let mut searches = Vec::new();
         for condition in constraints.into_iter().filter_map(|it| it.condition) {
-            let search = |partition| find_violation_sql(inbox, partition, &condition);
+            let is_violated = format!("not ({condition})");
+            let search = |partition| find_in_first_pages_sql(inbox, partition, &is_violated);
             searches.extend(inbox.attached().map(search));
         }
         insert_again(session, inbox, searches).await
     };
     match test.await {
-        Ok(outcome) => Ok(outcome),
         Err(error) if error.violated_constraint_type().is_some() => {
             Ok(TestOutcome::RedeliveriesFail(error))
         }
-        Err(error)
-            if matches!(
-                error.kind,
-                ErrorKind::Unreachable | ErrorKind::AcceptedTwice
-            ) =>
-        {
-            Err(error)
-        }
-        // The usual test has passed, so any other error says nothing about inserts.
-        Err(_) => Ok(TestOutcome::Passed),
+        Err(error) if is_decisive(&error) => Err(error),
+        Ok(()) | Err(_) => Ok(TestOutcome::Passed),
     }
 }
 
 /// Inserts the first row that one of the `searches` finds, and rolls that back.
-async fn insert_again(
-    session: &mut Session,
-    inbox: &Inbox,
-    searches: Vec<Sql>,
-) -> Result<TestOutcome> {
+async fn insert_again(session: &mut Session, inbox: &Inbox, searches: Vec<Sql>) -> Result<()> {
     let role = Role::owner(&inbox.parent.owner);
     let script = Script::transaction(role, vec![test_insert_sql(inbox, searches)])
         .with_timeouts(LOCK_TIMEOUT, STATEMENT_TIMEOUT);
-    match session.execute(&script).await {
-        Ok(()) => Ok(TestOutcome::Passed),
-        Err(error) if error.kind == ErrorKind::Busy => Ok(TestOutcome::Skipped),
-        // Omit the error's DETAIL, which would quote the row and may be confidential.
-        Err(error) => Err(Error {
-            detail: None,
-            ..error
-        }),
-    }
+    // Omit the error's DETAIL, which would quote the row and may be confidential.
+    session.execute(&script).await.map_err(|error| Error {
+        detail: None,
+        ..error
+    })
 }
 
 /// Builds the test insert, which repeats a stored row if it finds one.
@@ -200,11 +254,12 @@ fn sampled_partitions(inbox: &Inbox, now: DateTime<Utc>) -> Vec<&Partition> {
 
 /// Returns the searches for any stored row. With a guard, today comes last, because its rows do not
 /// test the guard.
-fn find_any_message_sql(inbox: &Inbox, partitions: &[&Partition]) -> Vec<Sql> {
-    let mut searches: Vec<Sql> = partitions
-        .iter()
-        .map(|partition| find_sample_sql(inbox, partition))
-        .collect();
+fn find_any_message_sql(
+    inbox: &Inbox,
+    partitions: &[&Partition],
+    search: impl Fn(&Partition) -> Sql,
+) -> Vec<Sql> {
+    let mut searches: Vec<Sql> = partitions.iter().copied().map(search).collect();
     if inbox.guard.is_some() && !searches.is_empty() {
         searches.rotate_left(1);
     }
@@ -241,14 +296,15 @@ fn find_latest_message_sql(inbox: &Inbox, partition: &Partition, constraint_type
     )
 }
 
-/// Like [`find_sample_sql`], but picks a row for which the `condition` of a check is false.
-fn find_violation_sql(inbox: &Inbox, partition: &Partition, condition: &str) -> Sql {
+/// Like [`find_sample_sql`], but picks a row at the start of the partition that meets `condition`.
+fn find_in_first_pages_sql(inbox: &Inbox, partition: &Partition, condition: &str) -> Sql {
     sql!(
         "if not found then
            select * into sample from {partition} as stored
-           where stored.ctid < '({FIRST_PAGES},0)' and row({key}) is not null and not ({condition})
-           limit 1 for update skip locked;
+           where stored.ctid < '({FIRST_PAGES},0)' and row({key}) is not null and {condition}
+           limit 1 {lock};
          end if;",
+        lock = lock_sample_sql(inbox),
         partition = partition.name,
         key = inbox.key.names(),
         condition = Sql::from_catalog(condition),
@@ -256,23 +312,26 @@ fn find_violation_sql(inbox: &Inbox, partition: &Partition, condition: &str) -> 
     )
 }
 
-/// Returns the PL/pgSQL that picks a stored row of `partition`, unless one was found already. It
-/// locks the row: if that were deleted meanwhile, the test would see a false failure.
+/// Returns the PL/pgSQL that picks a stored row of `partition`, unless one was found already.
 fn find_sample_sql(inbox: &Inbox, partition: &Partition) -> Sql {
-    // After a failure, another row could pass while the locked one still fails.
-    let if_locked = if inbox.has_failed_test {
-        ""
-    } else {
-        "skip locked"
-    };
     sql!(
         "if not found then
            select * into sample from {inbox} as stored where {within} and row({key}) is not null
-           limit 1 for update {if_locked};
+           limit 1 {lock};
          end if;",
-        if_locked = Sql::fixed(if_locked),
+        lock = lock_sample_sql(inbox),
         inbox = inbox.name(),
         within = partitions::within_sql(partition.range, inbox),
         key = inbox.key.names(),
     )
+}
+
+/// Locks the row that a search picks. If that were deleted meanwhile, the test would fail falsely.
+fn lock_sample_sql(inbox: &Inbox) -> Sql {
+    // After a failure, another row could pass while the locked one still fails.
+    if inbox.has_failed_test {
+        sql!("for update")
+    } else {
+        sql!("for update skip locked")
+    }
 }

@@ -7,34 +7,23 @@ use serde_json::Value;
 use crate::support::{
     Service, eventually,
     filter::without_guard,
-    scenario::{FIRST_PARTITION, Scenario, UUIDV7, attempt, insert, message_id},
+    indexes::{NOT_RECOGNISED, without_index},
+    scenario::{FIRST_PARTITION, Scenario, UUIDV7, insert, message_id},
 };
 
-const NOT_RECOGNISED: &str = "inbox: duplicates are not recognised";
-
 /// An inbox whose first partition has the messages 1 to 3, none of which is in its index.
-async fn with_incomplete_index(flags: &[&str]) -> Scenario {
+pub(super) async fn with_incomplete_index(flags: &[&str]) -> Scenario {
     let scenario = Scenario::empty().await;
     scenario.ok(&[&["init", "--ahead=2"], flags].concat()).await;
-    let set_ready = |is_ready| {
-        format!(
-            "update pg_index set indisready = {is_ready}
-             where indrelid = '{FIRST_PARTITION}'::regclass"
-        )
-    };
-    scenario.admin.execute(&set_ready(false)).await;
-    for number in 1..=3 {
-        let insert = insert(number).replace(" on conflict do nothing", "");
-        assert_eq!(attempt(&scenario.app, &insert).await, Ok(1));
-    }
-    scenario.admin.execute(&set_ready(true)).await;
+    let messages = [1, 2, 3].map(insert).join(";");
+    without_index(&scenario, FIRST_PARTITION, &messages).await;
     // Without statistics, the test insert of a UUIDv7 inbox would look for its row in that index.
     scenario.admin.execute("analyze inbox").await;
     scenario
 }
 
 /// A guarded inbox with an incomplete index, whose first failed test has had its repair.
-async fn after_first_repair(flags: &[&str]) -> Scenario {
+pub(super) async fn after_first_repair(flags: &[&str]) -> Scenario {
     let scenario = with_incomplete_index(flags).await;
     scenario.skip_days(1);
     for _ in 0..2 {
@@ -44,7 +33,7 @@ async fn after_first_repair(flags: &[&str]) -> Scenario {
     scenario
 }
 
-async fn count_events(scenario: &Scenario, kind: &str) -> i64 {
+pub(super) async fn count_events(scenario: &Scenario, kind: &str) -> i64 {
     let query = format!("select count(*) from inboxd.events where kind = '{kind}'");
     scenario.app.value(&query).await
 }
@@ -54,7 +43,7 @@ async fn count_runs(scenario: &Scenario) -> i64 {
 }
 
 /// Waits for several health checks of each service, which must all be failing. Returns the last.
-async fn assert_stays_failing(scenario: &Scenario, services: &[Service]) -> Value {
+pub(super) async fn assert_stays_failing(scenario: &Scenario, services: &[Service]) -> Value {
     let mut status = Value::Null;
     for service in services.iter().cycle().take(4) {
         let now = scenario.server.clock.now();
@@ -171,14 +160,7 @@ async fn partitions_come_and_go_and_another_inbox_is_healthy_while_the_test_fail
     // Each day's first row is missing from its index, so the test fails on the following day too.
     for day in 2..=5 {
         let partition = format!("inbox_2027_03_0{day}");
-        let ready = format!(
-            "update pg_index set indisready = not indisready
-             where indrelid = '{partition}'::regclass"
-        );
-        let insert = insert(day * 10).replace(" on conflict do nothing", "");
-        for statement in [&ready, &insert, &ready] {
-            attempt(&scenario.admin, statement).await.unwrap();
-        }
+        without_index(&scenario, &partition, &insert(day * 10)).await;
 
         scenario.skip_days(1);
         let run = scenario.inboxd(&["run", "--json"]).run().await;
@@ -236,77 +218,4 @@ async fn a_single_failed_test_is_repaired_at_once_and_again_after_two_quiet_hour
     assert!(outwit_filter(4).await);
     scenario.server.clock.step(TimeDelta::minutes(2));
     assert!(outwit_filter(5).await, "the backoff has started afresh");
-}
-
-/// Delivers the messages with these numbers, and returns how many were accepted as new. Two
-/// consumers use each id.
-async fn deliver_text_ids(scenario: &Scenario, first: u32, last: u32) -> u64 {
-    let insert = format!(
-        "insert into inbox (consumer, message_id) select number % 2, md5((number / 2)::text)
-         from generate_series({first}, {last}) as number on conflict do nothing"
-    );
-    attempt(&scenario.app, &insert).await.unwrap()
-}
-
-#[tokio::test]
-async fn after_a_change_of_the_collation_the_steps_in_the_docs_list_all_doubled_messages() {
-    let scenario = Scenario::empty().await;
-    if scenario.admin.lacks_icu().await {
-        return;
-    }
-    let icu = "locale_provider icu icu_locale 'en'";
-    let scenario = scenario.in_new_database(icu).await;
-    let table = "create table inbox (consumer int, message_id text,
-        primary key (consumer, message_id))";
-    scenario.app.execute(table).await;
-    let adopt = ["adopt", "--inbox=inbox", "--yes", "--ahead=2"];
-    scenario.ok(&adopt).await;
-    deliver_text_ids(&scenario, 1, 1000).await;
-    scenario.live_days(2).await;
-    deliver_text_ids(&scenario, 1001, 2000).await;
-
-    let column = match scenario.admin.major_version().await {
-        ..17 => "daticulocale",
-        _ => "datlocale",
-    };
-    let sort_digits_as_numbers =
-        format!("update pg_database set {column} = 'en-u-kn-true' where datname = 'shop'");
-    scenario.admin.execute(&sort_digits_as_numbers).await;
-    // Only new sessions use the new collation, so this test leaves the pools alone from here on.
-    // The test insert tries the oldest row, so redeliver messages until that row cannot be found.
-    for number in 1..100 {
-        if !scenario.problems().await.is_empty() {
-            break;
-        }
-        assert_eq!(deliver_text_ids(&scenario, number, number).await, 0);
-    }
-    scenario.inboxd(&["run"]).run().await;
-    assert_eq!(scenario.problems().await, [NOT_RECOGNISED]);
-
-    let across = deliver_text_ids(&scenario, 1, 1000).await;
-    let within = deliver_text_ids(&scenario, 1001, 2000).await;
-    assert!(across > 0 && within > 0, "{across}, {within}");
-    let reindex = async || attempt(&scenario.app, "reindex table inbox").await;
-    assert_eq!(reindex().await, Err("23505".into()));
-
-    let docs = include_str!("../../../docs/troubleshooting.md");
-    let (_, section) = docs.split_once("## Damaged indexes").unwrap();
-    let script = section.split("```").nth(1).unwrap().strip_prefix("sql");
-    // The planner prefers the damaged indexes, as it does for a large inbox.
-    let script = format!(
-        "set enable_hashagg = off; set random_page_cost = 0; {}",
-        script.unwrap()
-    );
-    scenario.app.psql(&script).await.unwrap();
-    reindex().await.unwrap();
-
-    let listed = attempt(&scenario.app, "table doubled_messages").await;
-    assert_eq!(listed, Ok(across + within));
-    scenario.live_days(1).await;
-    let in_two_partitions = "select from inbox group by consumer, message_id having count(*) > 1";
-    let left = attempt(&scenario.app, in_two_partitions).await.unwrap();
-    assert!(0 < left && left <= across, "{left}");
-    let counted = format!("inbox: {left} messages were accepted twice");
-    assert_eq!(scenario.problems().await, [counted]);
-    assert_eq!(deliver_text_ids(&scenario, 1, 2000).await, 0);
 }

@@ -4,6 +4,7 @@ mod alarms;
 mod blockages;
 mod damaged_indexes;
 mod doubled;
+mod end_of_gap;
 mod history;
 mod incidents;
 mod numbers;

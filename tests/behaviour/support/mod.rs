@@ -15,6 +15,7 @@ mod database;
 pub(crate) mod docs;
 pub(crate) mod filter;
 pub(crate) mod inbox;
+pub(crate) mod indexes;
 mod pgbouncer;
 pub(crate) mod postgres;
 mod process;
