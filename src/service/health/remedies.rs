@@ -273,9 +273,9 @@ fn advice(defect: &Defect, inbox: &QualifiedName, inboxd: &Command) -> Option<St
              the last known policy."
         ),
         Defect::MissingKey { .. } => {
-            "These statements delete all but one row of each message, and block inserts while they \
-             run. The surplus rows are the only record of which messages were processed twice, so \
-             list them first."
+            "These statements block inserts, and move all but one row of each message into a new \
+             table. It lists the messages that were processed twice. Drop it once you have \
+             reviewed it, because it can make a dump or a second attempt fail."
                 .into()
         }
         Defect::OtherUniqueIndexes(indexes) => advice_on_foreign_objects(

@@ -120,13 +120,16 @@ fn add_column(table: &QualifiedName, column: &Column) -> Sql {
     )
 }
 
-/// Deletes all but the first row of each key, and then adds the key.
+/// Moves all but the first row of each key into a new table, and then adds the key.
 fn deduplicate_and_add_key(table: &QualifiedName, key: &Key) -> Sql {
     sql!(
-        "delete from {table} where (tableoid, ctid) in (select tableoid, ctid from (\
+        "create table {saved} as with extra as (\
+         delete from {table} where (tableoid, ctid) in (select tableoid, ctid from (\
          select tableoid, ctid, row_number() over (partition by {columns} order by ctid) as n \
-         from {table} where row({columns}) is not null) as copies where n > 1); \
-         alter table {table} {add}",
+         from {table} where row({columns}) is not null) as copies where n > 1) \
+         returning *) table extra; alter table {table} {add}",
+        // A longer suffix than `pkey` would cut off the date of a long name.
+        saved = table.with_suffix("dups"),
         table,
         columns = key.names(),
         add = key_sql::add_constraint(key),

@@ -83,6 +83,23 @@ async fn a_run_gives_a_partition_its_key_again() {
 }
 
 #[tokio::test]
+async fn the_remedy_for_a_missing_key_saves_the_rows_that_it_deletes() {
+    let scenario = Scenario::inbox().await;
+    let drop = format!("alter table {FIRST_PARTITION} drop constraint {FIRST_PARTITION}_pkey");
+    scenario.app.execute(&drop).await;
+    let duplicate = insert(1).replace("'test'", "'again'");
+    scenario.app.execute(&duplicate).await;
+
+    let problem = first_problem(&scenario).await;
+    let mut quoted = problem["remedy"].as_str().unwrap().split('`');
+    let statements = quoted.find(|part| part.contains("delete from")).unwrap();
+    scenario.app.execute(statements).await;
+    let saved = format!("select topic from {FIRST_PARTITION}_dups");
+    assert_eq!(scenario.app.value::<String>(&saved).await, "again");
+    assert_eq!(scenario.deliver(1).await, Ok(0));
+}
+
+#[tokio::test]
 #[ignore = "slow"]
 async fn a_repair_that_cannot_get_its_lock_lets_inserts_pass_and_names_the_session() {
     let scenario = Scenario::inbox().await;
