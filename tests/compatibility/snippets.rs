@@ -200,7 +200,7 @@ async fn database_for(server: &Server, language: &str, snippet: &str) -> Databas
             .await
             .success();
     }
-    if snippet.contains("drop schema inboxd cascade") {
+    if snippet.contains("drop schema if exists inboxd cascade") {
         database.execute("drop table inbox").await;
         let unmanage = inboxd(&database, &["unmanage", "--inbox=inbox"]);
         unmanage.clock(&server.clock).run().await.success();
@@ -320,8 +320,8 @@ async fn every_command_and_snippet_works() {
                 assert!(is_guide, "`guides.rs` does not run {}", page.display());
                 continue;
             }
-            // `tests/citus` runs this recipe.
-            if snippet.contains("alter_distributed_table(") {
+            // `tests/citus` runs this recipe, and `docs/reindex.rs` the steps with variables.
+            if snippet.contains("alter_distributed_table(") || snippet.contains("row(:key)") {
                 continue;
             }
             unused.retain(|text| !snippet.contains(text));

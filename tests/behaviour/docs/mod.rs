@@ -2,6 +2,7 @@
 
 mod dependencies;
 mod reference;
+mod reindex;
 mod removal;
 mod replacements;
 mod replay;

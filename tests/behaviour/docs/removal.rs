@@ -89,4 +89,30 @@ async fn the_steps_spare_a_kept_partition() {
     assert!(!scenario.exists("inboxd.events").await);
     let rows = format!("select count(*) from {FIRST_PARTITION}");
     assert_eq!(scenario.app.value::<i64>(&rows).await, 1);
+
+    let drop_kept = "drop table inbox_2027_03_01, inbox_2027_03_02";
+    scenario.app.execute(drop_kept).await;
+    succeeded(scenario.shell(&remove_inboxd, &[]).await);
+}
+
+#[tokio::test]
+async fn the_last_script_can_be_repeated_for_a_further_schema() {
+    let [remove_inbox, remove_inboxd] = steps();
+    let scenario = Scenario::empty().await;
+    scenario.app.execute("create schema billing").await;
+    let empty = scenario.app.objects().await;
+    let inboxes = ["public.inbox", "billing.inbox"];
+    for inbox in inboxes {
+        let init = ["init", "--inbox", inbox, "--ahead=1", "--keep-while=false"];
+        scenario.ok(&init).await;
+    }
+    for inbox in inboxes {
+        let script = remove_inbox.replace("public.inbox", inbox);
+        succeeded(scenario.shell(&script, &[]).await);
+    }
+    for schema in ["inboxd_partitions", "inboxd_partitions_billing"] {
+        let script = remove_inboxd.replace("inboxd_partitions", schema);
+        succeeded(scenario.shell(&script, &[]).await);
+    }
+    assert_eq!(scenario.app.objects().await, empty);
 }
