@@ -19,7 +19,7 @@ select
     where refclassid = 'pg_namespace'::regclass and refobjid = pg_namespace.oid
       and classid = 'pg_proc'::regclass
   ) as functions,
-  -- Missing primary keys indicate a restore in progress, which creates them after loading the rows.
+  -- A restore creates these keys after loading the rows, but before most other keys and indexes.
   exists (select from pg_constraint where connamespace = pg_namespace.oid and contype = 'p')
     as has_keys
 from pg_namespace, obj_description(pg_namespace.oid, 'pg_namespace') as comment

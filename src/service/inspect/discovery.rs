@@ -32,6 +32,15 @@ pub(crate) struct Remembered {
 }
 
 impl Remembered {
+    /// Returns the inboxes that have come from a dump since a run last recorded their partitions.
+    pub(crate) fn tables_from_dump<'a>(&self, candidates: &'a Candidates) -> Vec<&'a Parent> {
+        let is_from_dump = |table: &&Parent| {
+            let rows = self.partitions.get(&choose_policy(table, self).id);
+            rows.is_some_and(|rows| partitions::have_new_oids(table, rows))
+        };
+        candidates.tables.iter().filter(is_from_dump).collect()
+    }
+
     fn copy_of_policy(&self, table: &QualifiedName) -> Option<&StoredPolicy> {
         self.inboxes.iter().find(|copy| copy.table == *table)
     }

@@ -41,6 +41,19 @@ pub(super) fn list(
     partitions
 }
 
+/// Whether an attached partition has a recorded name with another oid, and none has its recorded
+/// oid. Unlike `is_restored` in [`list`], this is false for a table that has lost its partitions.
+pub(super) fn have_new_oids(table: &Parent, rows: &[PartitionRow]) -> bool {
+    let has_new_oid = |relation: &Relation| {
+        // inboxd's replacement for a lost partition has a new oid too, but is marked as damaged.
+        let is_damaged = relation.marker().is_some_and(|marker| marker.is_damaged);
+        let row = rows.iter().find(|row| row.name == relation.name);
+        row.is_some_and(|row| row.table_oid != relation.oid) && !is_damaged
+    };
+    let has_recorded_oid = |relation| rows.iter().any(|row| has_same_oid_and_range(row, relation));
+    table.attached().any(has_new_oid) && !table.attached().any(has_recorded_oid)
+}
+
 /// Whether the row records this partition. The oid identifies it after a rename, and inboxd's
 /// comment after a restore. A table that somebody has created in its place has neither.
 fn is_row_of_partition(row: &PartitionRow, relation: &Relation, is_restored: bool) -> bool {
@@ -146,6 +159,19 @@ mod tests {
                 => [Attached, Gone];
             facts.drop_partition(20) => [Gone];
             { facts.drop_partition(20); facts.restore(); facts.partition(19).oid = 120 } => [Gone];
+        }
+    }
+
+    #[test]
+    fn only_a_restore_gives_all_partitions_new_oids() {
+        cases! {
+            given facts = Facts::guarded();
+            check have_new_oids(&facts.table, &facts.rows);
+
+            facts.restore() => true;
+            { facts.restore(); facts.partition(19).oid = facts.row(20).table_oid } => true;
+            facts.partition(20).oid = 999 => false;
+            facts.table.partition_relations.clear() => false;
         }
     }
 

@@ -54,7 +54,7 @@ pub(crate) struct Metadata {
 
 impl Metadata {
     /// Reads the schema `inboxd`, and then the catalog facts of each table that is managed, stored
-    /// there, or named in the scope.
+    /// there, or named in the scope. Fails while the database is being restored.
     pub(crate) async fn read(session: &mut Session, scope: &Scope) -> Result<Self> {
         let mut store = Store::open(session).await?;
         let inboxes = store.stored_policies().await?;
@@ -72,6 +72,7 @@ impl Metadata {
         let mut names = scope.named_tables();
         names.extend(remembered.inboxes.iter().map(|known| known.table.clone()));
         let candidates = catalog::tables(session, &names).await?;
+        refuse_during_restore(session, &remembered.tables_from_dump(&candidates)).await?;
 
         // An undo may have removed an empty partition since the stored partitions were read. Read
         // them again, so that this partition is not reported as lost.
@@ -130,6 +131,29 @@ impl Metadata {
             max_postponement: Duration::ZERO,
         })
     }
+}
+
+/// Fails if an inbox has come from a dump, and the client that restores it is still connected. A
+/// repair or a removal could make the rest of that restore fail. These sessions count as a client:
+///
+/// 1. `pg_restore`, even if it is idle.
+/// 2. `psql`, but only while it is working and such an inbox has none of our triggers.
+async fn refuse_during_restore(session: &mut Session, from_dump: &[&Parent]) -> Result<()> {
+    if from_dump.is_empty() {
+        return Ok(());
+    }
+    let lacks_triggers = from_dump.iter().any(|table| table.objects.is_none());
+    for (pid, program) in catalog::restore_clients(session).await? {
+        if program != "psql" || lacks_triggers {
+            let message = format!("the database is being restored by {program} (pid {pid})");
+            let hint = format!(
+                "Wait for the restore to finish. If no restore is running, end that session with \
+                 `select pg_terminate_backend({pid})`"
+            );
+            return Err(Error::refused(message, hint));
+        }
+    }
+    Ok(())
 }
 
 impl Observation {

@@ -8,6 +8,7 @@ mod foreign_keys;
 mod partition_properties;
 mod replication;
 mod restores;
+mod restores_in_progress;
 mod roles;
 mod standbys;
 mod unusual_databases;

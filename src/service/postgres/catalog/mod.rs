@@ -10,7 +10,7 @@ mod tables;
 pub(crate) use self::{
     server::{
         Connections, ServerState, connections, may_create_in, recent_wraparound, require_roles,
-        server_state, today,
+        restore_clients, server_state, today,
     },
     tables::{Unvalidated, find_table, table, tables, unvalidated, version},
 };

@@ -46,6 +46,12 @@ pub(crate) async fn connections(session: &mut Session) -> Result<Connections> {
     session.fetch_one(&Role::Login, query).await
 }
 
+/// Returns the pid and the name of each `pg_restore`, and each working `psql`, in this database.
+pub(crate) async fn restore_clients(session: &mut Session) -> Result<Vec<(i32, String)>> {
+    let query = sql!(sql_file!("catalog/restore_clients"));
+    session.fetch_value(&Role::Login, query).await
+}
+
 pub(crate) async fn server_state(session: &mut Session) -> Result<ServerState> {
     let query = sql!(
         "select clock_timestamp() as now, pg_postmaster_start_time() as started_at,

@@ -77,7 +77,7 @@ impl ControlSchema {
                  retention holds",
             ));
         }
-        // A restore adds the keys last. A row or an object of ours would make the rest of it fail.
+        // A restore adds the primary keys after the rows. A row of ours could make that fail.
         let is_being_restored = !self.has_keys && TABLES.iter().any(|table| self.has_table(table));
         if is_being_restored {
             return Err(Error::refused(
