@@ -66,7 +66,7 @@ async fn show_setup(context: &Context) -> Result<Output> {
     for setup in &setups {
         log::warn_about_overridden_flags(&context.scope, setup.inbox.name());
     }
-    Output::new(&setups, texts::setups_sql(&setups))
+    Output::new(&setups, texts::setups_sql(&setups, context))
 }
 
 async fn init_and_run(context: &Context) -> Result<Output> {
@@ -78,6 +78,9 @@ async fn init_and_run(context: &Context) -> Result<Output> {
     }
 
     let mut text = texts::run(&record, &snapshot);
+    for inbox in &created {
+        text += &texts::inherited_policy(inbox, context);
+    }
     if let Some(inbox) = created.first() {
         text += &texts::first_insert(inbox);
     }

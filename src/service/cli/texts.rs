@@ -1,6 +1,6 @@
 //! Formats the results of commands as human-readable text.
 
-use std::{io::Write, net::SocketAddr};
+use std::{io::Write, iter::zip, net::SocketAddr};
 
 use chrono::{DateTime, TimeDelta, Utc};
 use tabwriter::TabWriter;
@@ -18,7 +18,7 @@ use crate::service::{
     },
     format::{self, date, list, rounded, time},
     health::{InboxView, PartitionView, Problem, Snapshot, Status},
-    inbox::{Day, Inbox, PartitionBy, QualifiedName},
+    inbox::{Day, Inbox, PartitionBy, Policy, QualifiedName},
     inspect,
     postgres::{
         Database, Event, RunRecord, StepRecord,
@@ -60,6 +60,39 @@ pub(super) fn first_insert(inbox: &Inbox) -> String {
     text + "\n"
 }
 
+/// Names the settings that a new inbox has from a dropped one, which are those that come neither
+/// from the defaults nor from the operator. Empty if there are none.
+pub(super) fn inherited_policy(inbox: &Inbox, context: &Context) -> String {
+    let name = inbox.name();
+    let mut fresh = context
+        .scope
+        .settings_for(name)
+        .apply_to(&Policy::default());
+    // The schema is left out: inboxd may have chosen it just now, and no command can change it.
+    fresh.partition_schema = inbox.policy().partition_schema.clone();
+    let rows = |policy| policy_rows(policy, inbox.partition_by);
+
+    let mut inherited = Vec::new();
+    let mut reset = Command::for_database(&context.database)
+        .with("policy")
+        .with_inbox(name);
+    for ((setting, value), (_, default)) in zip(rows(inbox.policy()), rows(&fresh)) {
+        if value != default {
+            // The stored copy of a policy is untrusted.
+            inherited.push(format!("{setting} of {value}").replace(char::is_control, " "));
+            let argument = if default == "-" { "" } else { &default };
+            reset = reset.with_option(&setting.replace('_', "-"), argument);
+        }
+    }
+    if inherited.is_empty() {
+        return String::new();
+    }
+    format!(
+        "{name} inherits the dropped inbox's {}; to use the defaults instead, run {reset}.\n",
+        inherited.join(", ")
+    )
+}
+
 /// The last lines of `inboxd init` and `inboxd adopt`. Empty if there is no inbox to maintain.
 pub(super) fn next_steps(inboxes: &[InboxView], context: &Context) -> String {
     if inboxes.is_empty() {
@@ -99,9 +132,9 @@ pub(super) fn first_look(postgres: &Embedded, inbox: &QualifiedName, listen: Soc
 }
 
 /// The SQL script that `inboxd init --dry-run` prints.
-pub(super) fn setups_sql(setups: &[Setup]) -> String {
+pub(super) fn setups_sql(setups: &[Setup], context: &Context) -> String {
     let mut summary = String::from("This is a dry run, which has changed nothing.\n\n");
-    summary.extend(setups.iter().map(setup_summary));
+    summary.extend(setups.iter().map(|setup| setup_summary(setup, context)));
     summary +=
         "After this script, `inboxd run` creates the schema inboxd and the future partitions.";
 
@@ -114,11 +147,11 @@ pub(super) fn setups_sql(setups: &[Setup]) -> String {
 }
 
 /// Says in a paragraph what the script does for one inbox.
-fn setup_summary(setup: &Setup) -> String {
+fn setup_summary(setup: &Setup, context: &Context) -> String {
     let inbox = &setup.inbox;
     let name = inbox.name();
     let mut text = if setup.is_new {
-        new_inbox_summary(inbox)
+        new_inbox_summary(inbox) + &inherited_policy(inbox, context)
     } else if setup.scripts.is_empty() {
         format!("{name} is already an inbox, and needs no SQL.\n")
     } else {
@@ -394,8 +427,7 @@ pub(super) fn policies(policies: &[InboxPolicy]) -> String {
 }
 
 /// The name and the value of each setting of a policy.
-fn policy_rows(shown: &InboxPolicy) -> [(&'static str, String); 8] {
-    let policy = &shown.policy;
+fn policy_rows(policy: &Policy, partition_by: PartitionBy) -> [(&'static str, String); 8] {
     let retention = policy.retention.map_or("unknown".into(), format::duration);
     let roles = if policy.consumer_roles.is_empty() {
         "-".into()
@@ -418,7 +450,7 @@ fn policy_rows(shown: &InboxPolicy) -> [(&'static str, String); 8] {
         ("on_expiry", policy.on_expiry.to_string()),
         ("consumer_roles", roles),
         ("keep_while", keep_while),
-        ("partition_by", shown.partition_by.to_string()),
+        ("partition_by", partition_by.to_string()),
         ("partition_schema", policy.partition_schema.to_string()),
     ]
 }
@@ -428,7 +460,7 @@ fn policy_section(shown: &InboxPolicy) -> String {
         Some(change) => format!("{}: {change}\n", shown.inbox),
         None => format!("{}\n", shown.inbox),
     };
-    for (name, value) in policy_rows(shown) {
+    for (name, value) in policy_rows(&shown.policy, shown.partition_by) {
         text += &format!("  {name:SETTING_WIDTH$}{value}\n");
     }
     if let Some(effect) = &shown.accepted_ids {
