@@ -94,6 +94,10 @@ const GUESSES: &[(&[&str], &str)] = &[
         &["forget"],
         "to forget a message, run `inboxd message KEY --forget --reason TEXT`",
     ),
+    (
+        &["uninstall"],
+        "to uninstall inboxd, see \"Removing an inbox\" in docs/operations.md",
+    ),
     (&["version"], "run `inboxd --version`"),
     (
         &["--table", "-t", "--schema"],

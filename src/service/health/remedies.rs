@@ -273,9 +273,10 @@ fn advice(defect: &Defect, inbox: &QualifiedName, inboxd: &Command) -> Option<St
              the last known policy."
         ),
         Defect::MissingKey { .. } => {
-            "These statements block inserts, and move all but one row of each message into a new \
-             table. It lists the messages that were processed twice. Drop it once you have \
-             reviewed it, because it can make a dump or a second attempt fail."
+            "Stop the consumers first. The statements move all but one row of each message into a \
+             new table, which lists the messages that were processed twice. That table can stop a \
+             dump, a second attempt, or the subscriber of a publication that includes it. Drop it \
+             once you have reviewed it."
                 .into()
         }
         Defect::OtherUniqueIndexes(indexes) => advice_on_foreign_objects(

@@ -1,8 +1,8 @@
 //! inboxd acts as the inbox's owner under every role, and no role gains another's rights.
 
 use crate::support::{
-    Database, database, inboxd,
-    scenario::{FIRST_DAY, Scenario, attempt, insert, message_id},
+    Database, database, docs, inboxd,
+    scenario::{FIRST_DAY, FIRST_PARTITION, Scenario, attempt, insert, message_id},
 };
 
 const ROLES: &str = include_str!("../../../deploy/roles.sql");
@@ -20,6 +20,35 @@ async fn inserts_go_on_after_a_run_under_another_role() {
         assert_eq!(scenario.deliver(number).await, Ok(1), "{role}");
         assert_eq!(scenario.deliver(1).await, Ok(0), "{role}");
     }
+}
+
+#[tokio::test]
+#[ignore = "slow"]
+async fn an_inbox_that_a_superuser_has_created_is_handed_to_another_role() {
+    let scenario = Scenario::empty().await;
+    let as_postgres = async |arguments| scenario.inboxd_as("postgres", arguments).run().await;
+    as_postgres(&["init", "--keep-while=topic = 'open'"])
+        .await
+        .success();
+    let heading = "Handing an inbox to another role";
+    scenario.inboxd(&["run"]).run().await.fails(1, heading);
+
+    let steps = docs::section("operations.md", heading);
+    let alter_table = steps.split('`').find(|code| code.starts_with("alter"));
+    scenario.admin.execute(alter_table.unwrap()).await;
+    let alter_function = r"
+        select format('alter function %s owner to app', oid::regprocedure) from pg_proc
+        where proname ~ '^keep_while_' \gexec";
+    scenario.admin.psql(alter_function).await.unwrap();
+    scenario.follow_remedy().await;
+    as_postgres(&["run"]).await.success();
+
+    assert_eq!(scenario.deliver(1).await, Ok(1));
+    scenario.live_days(2).await;
+    scenario.skip_days(5);
+    scenario.live_days(3).await;
+    assert_eq!(scenario.problems().await, [""; 0]);
+    assert!(!scenario.exists(FIRST_PARTITION).await);
 }
 
 #[tokio::test]
