@@ -40,8 +40,9 @@ pub(crate) enum ErrorKind {
     NotFound,
     /// An operator's input is invalid, or a value violates its data type or a constraint.
     InvalidData,
-    /// inboxd or a trigger declines the work on purpose, as during a restore or for a partition on
-    /// hold.
+    /// The database is being restored from a dump, and inboxd leaves it alone meanwhile.
+    BeingRestored,
+    /// inboxd or a trigger declines the work on purpose, as for a partition on hold.
     Refused,
     /// Any other error of PostgreSQL, such as a missing privilege or a full disk.
     Database,

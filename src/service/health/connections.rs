@@ -59,6 +59,7 @@ pub(super) fn unreadable_database_problem(error: &Error, inboxd: &Command) -> Pr
         ErrorKind::LoginRefused => "The server refuses the login",
         ErrorKind::NoDatabase => "The database does not exist",
         ErrorKind::NoFreeConnection => "The server has no free connection",
+        ErrorKind::BeingRestored => "The database is being restored",
         // Any other error comes from a query, after the connection was made.
         _ => "The state of the inboxes cannot be read",
     };
@@ -93,7 +94,7 @@ pub(crate) fn unrecorded_runs_problem(error: &Error) -> Problem {
     .remedy(remedy_for(error))
 }
 
-/// Returns the remedy for a failed connection, or a general one for any other error.
+/// Returns the remedy for a failed connection or a restore, or a general one for any other error.
 fn remedy_for(error: &Error) -> &'static str {
     match error.kind {
         ErrorKind::Unreachable => {
@@ -119,6 +120,10 @@ fn remedy_for(error: &Error) -> &'static str {
              configuration."
         }
         ErrorKind::NoFreeConnection => "End idle sessions, or raise the connection limit.",
+        ErrorKind::BeingRestored => {
+            "Stop the consumers until the restore has finished. A restore creates the unique \
+             indexes and the guard trigger last, so until then messages can be processed twice."
+        }
         _ => "Fix the cause of the error.",
     }
 }

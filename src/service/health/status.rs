@@ -57,8 +57,8 @@ pub(super) struct Evidence {
 /// 6. A subscriber cannot follow a publication, or a unique index is wider than the message key,
 ///    and nobody has acknowledged that.
 /// 7. An undo has begun and is not complete.
-/// 8. A deduplication gap has doubled messages or their count has failed, until that is
-///    acknowledged.
+/// 8. A deduplication gap or a restore has doubled messages, or their count has failed, until that
+///    is acknowledged.
 /// 9. The server is short of connections.
 /// 10. A partition is overdue for removal, and no other problem explains why. Or a wrong clock has
 ///     put the start of its retention in the future.

@@ -32,6 +32,8 @@ pub(crate) struct Inbox {
     pub(crate) doubled: Doubled,
     /// Whether a test insert was accepted as new, and no test has passed since.
     pub(crate) has_failed_test: bool,
+    /// Whether the inbox has come from a dump since a run last recorded its partitions.
+    pub(crate) is_from_dump: bool,
 }
 
 impl Inbox {
@@ -63,6 +65,7 @@ impl Inbox {
             defects: Vec::new(),
             doubled: Doubled::default(),
             has_failed_test: false,
+            is_from_dump: false,
         }
     }
 

@@ -276,6 +276,7 @@ fn assemble_inbox(
         .map(|partition| partition.name.clone())
         .collect();
     let mut inbox = Inbox {
+        is_from_dump: partitions::have_new_oids(&table, &rows),
         partitions: partitions::list(&table, detached, rows),
         abandoned_partitions,
         configured,

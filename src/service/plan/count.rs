@@ -5,7 +5,7 @@ use chrono::{DateTime, Utc};
 use super::{Action, Phase, Step};
 use crate::service::inbox::Inbox;
 
-/// Plans the count that a deduplication gap has made due, once no further message can be doubled.
+/// Plans the count that a gap or a restore has made due, once no further message can be doubled.
 /// While the test insert fails, a count could also read damaged indexes, and be far too low.
 pub(super) fn count_doubled(inbox: &Inbox, now: DateTime<Utc>) -> Option<Step> {
     let is_in_gap = inbox.can_store_twice(now) || inbox.has_failed_test;

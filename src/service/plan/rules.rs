@@ -32,8 +32,8 @@ use crate::service::inbox::{GuardState, Inbox, Stage};
 /// 9. Yesterday and tomorrow are frozen, if the server would vacuum them against wraparound.
 ///    Today is analysed once it has outgrown statistics that say it is almost empty.
 /// 10. While an undo has pinned the inbox to one partition, rules 4 and 6 to 9 do not apply.
-/// 11. After a deduplication gap, the doubled messages are counted once no further one can be
-///     doubled.
+/// 11. After a deduplication gap or the restore of a dump, the doubled messages are counted once no
+///     further one can be doubled.
 pub(crate) fn plan(inbox: &Inbox, conditions: Conditions) -> Vec<Step> {
     if conditions.is_paused {
         return plan_during_pause(inbox, conditions);

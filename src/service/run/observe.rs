@@ -7,7 +7,7 @@ use uuid::Uuid;
 
 use super::clock_check;
 use crate::service::{
-    error::{Error, Result},
+    error::{Error, ErrorKind, Result},
     inbox::{Advice, Inbox, Parent, Scope, Wraparound},
     inspect::{Candidates, Discovered, Remembered, UnusableTable, discover},
     plan::{self, Conditions},
@@ -150,7 +150,7 @@ async fn refuse_during_restore(session: &mut Session, from_dump: &[&Parent]) -> 
                 "Wait for the restore to finish. If no restore is running, end that session with \
                  `select pg_terminate_backend({pid})`"
             );
-            return Err(Error::refused(message, hint));
+            return Err(Error::new(ErrorKind::BeingRestored, message).with_hint(hint));
         }
     }
     Ok(())
@@ -164,6 +164,15 @@ impl Observation {
         for inbox in &mut self.inboxes {
             inbox.stored.removed_until = plan::removed_until(inbox, conditions);
         }
+    }
+
+    /// The inboxes for which storing this observation makes a count due, because it records their
+    /// new oids. A restore creates the guard trigger last, so duplicates may have passed before.
+    pub(crate) fn restored_inboxes(&self) -> impl Iterator<Item = &Inbox> {
+        let records_oids = self.conditions().records_expiry();
+        self.inboxes
+            .iter()
+            .filter(move |inbox| records_oids && inbox.is_from_dump && inbox.parent.is_guarded())
     }
 
     /// Whether removals have to wait until the standbys of this server are idle.

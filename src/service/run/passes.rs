@@ -274,10 +274,13 @@ impl Run {
             self.store_error = error_unless_unreachable(stored.await)?;
 
             let pass = self.make_pass(&observation).await?;
-            if pass.has_tried_other_steps {
+            // The count after a restore has become due only since this observation.
+            let has_new_count = observation.restored_inboxes().next().is_some();
+            let needs_another = pass.has_tried_other_steps || has_new_count;
+            if needs_another {
                 passes_left -= 1;
             }
-            let is_idle = !pass.has_tried_other_steps && !pass.has_tried_filter_build;
+            let is_idle = !needs_another && !pass.has_tried_filter_build;
             if is_idle || passes_left == 0 {
                 return Ok((observation, pass));
             }

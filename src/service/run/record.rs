@@ -10,6 +10,7 @@ use crate::service::{
     error::Result,
     format,
     history::gaps,
+    inbox::Inbox,
     plan::{Phase, Step},
     postgres::{
         Event, EventKind, History, Session, Sql, Store,
@@ -51,6 +52,16 @@ pub(super) fn run_event(id: i64, done: &[DoneStep]) -> Option<Event> {
     Some(event)
 }
 
+/// The history event that explains the count after a restore.
+fn restore_event(inbox: &Inbox) -> Event {
+    let text = format!(
+        "{} has come from a dump. Any messages that consumers inserted during the restore were \
+         not checked for duplicates",
+        inbox.name().short()
+    );
+    Event::new(EventKind::Run, Some(inbox.name()), text)
+}
+
 /// Groups the tables by verb, as in `created a and b; dropped c`. `None` if no step has a verb.
 pub(super) fn summarize(done: &[DoneStep]) -> Option<String> {
     let mut tables_by_verb: Vec<(&str, Vec<&String>)> = Vec::new();
@@ -79,7 +90,7 @@ pub(super) fn summarize(done: &[DoneStep]) -> Option<String> {
 
 /// Stores each inbox's policy and partitions, and whether the inbox could accept duplicates. It
 /// also grants the inboxes' roles what they need in the schema `inboxd`, deletes old events, and
-/// requests a count of doubled messages for each inbox that has had a gap.
+/// requests a count of doubled messages for each inbox that has had a gap or a restore.
 pub(crate) async fn store_observation(
     session: &mut Session,
     context: &Context,
@@ -97,6 +108,9 @@ pub(crate) async fn store_observation(
         .await?;
     store.share_with(&tables).await?;
     request_doubled_counts(&mut store, context, observation).await?;
+    for inbox in observation.restored_inboxes() {
+        store.write(vec![restore_event(inbox).insert_sql()]).await?;
+    }
 
     let unique_at = latest_unique_times(context, stored_unique_times);
     let now = observation.now;
@@ -156,6 +170,9 @@ fn observation_sql(
         }
     }
 
+    // The new oids erase the evidence of a restore, so its count is requested in their transaction.
+    let restored = observation.restored_inboxes();
+    statements.extend(restored.map(doubled::request_count_sql));
     statements.push(inboxes::confirm_unique_sql(unique_inboxes, now));
     statements
 }

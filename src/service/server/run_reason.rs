@@ -22,6 +22,8 @@ pub(super) enum RunReason {
     UrgentStep(Step),
     /// The service has settings for this inbox, and has not stored them yet.
     PendingSettings(QualifiedName),
+    /// This inbox has come from a dump, and no run has made its count due yet.
+    Restored(QualifiedName),
     /// The catalog shows that a deduplication gap has begun or ended. Only a run records that.
     DeduplicationGap {
         /// The deduplication gap's key in `inboxd.problems`.
@@ -34,6 +36,8 @@ pub(super) enum RunReason {
 pub(super) fn from_inboxes(context: &Context, checked: &Checked) -> Vec<RunReason> {
     let mut reasons = urgent_steps(checked);
     reasons.extend(unrecorded_gaps(checked));
+    let restored = checked.observation.restored_inboxes();
+    reasons.extend(restored.map(|inbox| RunReason::Restored(inbox.name().clone())));
     for inbox in &checked.observation.inboxes {
         if apply_settings::has_settings(context, inbox)
             && !checked.applied_settings.contains_key(&inbox.stored.id)

@@ -173,6 +173,8 @@ async fn pg_upgrade_to_postgresql_18_keeps_every_message_and_the_undo() {
         }
         assert_restored(&subject, "pg_upgrade").await;
         if subject.is_inbox {
+            let history = subject.inboxd(&["history"]).await.success().stdout;
+            assert!(!history.contains("processed twice"), "{history}");
             subject
                 .inboxd(&["adopt", "--inbox=inbox", "--undo"])
                 .await

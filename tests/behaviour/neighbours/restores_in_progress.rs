@@ -1,6 +1,8 @@
 //! Maintenance leaves a database alone until the client that restores it has finished, and takes
 //! nothing else for a restore. A superuser restores, and inboxd connects as the owner.
 
+mod consumers;
+
 use std::process::Stdio;
 
 use sqlx::{Connection, PgConnection};
@@ -35,6 +37,13 @@ const DAY_OF_DUMP: u32 = 9;
 
 /// Dumps an application with an inbox. A day later, the inbox's first partition is due for removal.
 async fn day_old_dump(mode: &str) -> Scenario {
+    let scenario = application(mode).await;
+    dump_and_skip_a_day(&scenario).await;
+    scenario
+}
+
+/// An application with an inbox, on [`DAY_OF_DUMP`].
+async fn application(mode: &str) -> Scenario {
     let scenario = Scenario::inbox_with(&[mode]).await;
     let application = "
         create table customers (id int primary key);
@@ -47,11 +56,13 @@ async fn day_old_dump(mode: &str) -> Scenario {
     scenario.skip_days(5);
     scenario.live_days(2).await;
     assert_eq!(deliver(&scenario).await, Ok(1));
+    scenario
+}
 
+async fn dump_and_skip_a_day(scenario: &Scenario) {
     let dump = r#"pg_dump -Fc -f dump "$DATABASE_URL"; pg_restore -f dump.sql dump"#;
     succeeded(scenario.shell(dump, &[]).await);
     scenario.skip_days(1);
-    scenario
 }
 
 /// Delivers the message that is in the dump.
@@ -355,7 +366,7 @@ async fn an_inbox_that_replaces_a_dropped_one_is_not_taken_for_a_restore() {
 }
 
 #[tokio::test]
-async fn a_live_inbox_costs_no_query_for_the_clients_of_a_restore() {
+async fn a_live_inbox_costs_no_query_for_the_clients_of_a_restore_and_no_count() {
     let scenario = Scenario::inbox().await;
     let proxy = Proxy::start(scenario.server.port).await;
     let app = Database::on_port(proxy.port, "postgres").as_role("app");
@@ -367,6 +378,7 @@ async fn a_live_inbox_costs_no_query_for_the_clients_of_a_restore() {
     scenario.skip_days(1);
     run().await;
     assert!(!proxy.has_seen_expected());
+    assert_eq!(scenario.events("count").await.len(), 0);
 
     scenario.app.execute(AS_AFTER_RESTORE).await;
     run().await;

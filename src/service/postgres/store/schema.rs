@@ -9,7 +9,7 @@ use serde_json::json;
 use sqlx::migrate::Migrator;
 
 use crate::service::{
-    error::{Error, Result},
+    error::{Error, ErrorKind, Result},
     inbox::{Identifier, Owner, Parent, marker},
     postgres::{
         Session, Sql,
@@ -80,11 +80,10 @@ impl ControlSchema {
         // A restore adds the primary keys after the rows. A row of ours could make that fail.
         let is_being_restored = !self.has_keys && TABLES.iter().any(|table| self.has_table(table));
         if is_being_restored {
-            return Err(Error::refused(
-                "the database is being restored: the tables in the schema inboxd exist, but have \
-                 no primary keys yet",
-                "Wait for the restore to finish",
-            ));
+            let message = "the database is being restored: the tables in the schema inboxd exist, \
+                but have no primary keys yet";
+            let hint = "Wait for the restore to finish";
+            return Err(Error::new(ErrorKind::BeingRestored, message).with_hint(hint));
         }
         Ok(())
     }

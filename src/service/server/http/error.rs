@@ -87,6 +87,7 @@ impl From<Error> for ApiError {
             | ErrorKind::LoginRefused
             | ErrorKind::NoDatabase
             | ErrorKind::NoFreeConnection
+            | ErrorKind::BeingRestored
             | ErrorKind::NewDatabase
             | ErrorKind::NotInitialized => Self::unavailable(detail),
             ErrorKind::AcceptedTwice

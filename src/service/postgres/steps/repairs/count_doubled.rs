@@ -103,6 +103,7 @@ fn count_event(inbox: &Inbox, messages: i64) -> Event {
     );
 
     let mut event = Event::new(EventKind::Count, Some(name), description);
+    event.detail = Some("This is a lower limit: it counts only keys that are stored twice.".into());
     if messages > 0 {
         event.level = Level::Warning;
     }
