@@ -4,6 +4,7 @@
 
 use std::{borrow::Cow, future::pending, sync::Arc, time::Duration};
 
+use chrono::{DateTime, TimeDelta, Utc};
 use tokio::{
     sync::{mpsc, oneshot, watch},
     time::{Instant, sleep, timeout, timeout_at},
@@ -37,6 +38,9 @@ const SECOND_CHECK: Duration = Duration::from_secs(2);
 
 /// One check's time budget for test inserts. With many inboxes, the rest wait for later checks.
 const TIME_FOR_TESTS: Duration = Duration::from_secs(1);
+
+/// The connection is renewed at least this often, because its address may lead to another server.
+const RENEWAL_INTERVAL: TimeDelta = TimeDelta::minutes(10);
 
 /// The renewal of the connection delays the next health check by at most this time.
 const RENEWAL_TIMEOUT: Duration = Duration::from_secs(4);
@@ -90,6 +94,8 @@ pub(super) struct Observer {
     checker: Option<Checker>,
     /// The database that the checker is connected to. `None` before the first check.
     target: Option<String>,
+    /// When the renewal of the connection was last attempted.
+    last_renewal: DateTime<Utc>,
     /// When a health check last found the database unreadable or read-only.
     last_outage: Option<Instant>,
     recorder: Recorder,
@@ -118,6 +124,7 @@ impl Observer {
             refreshes: refresh_receiver,
             checker: None,
             target: None,
+            last_renewal: clock::now(),
             last_outage: None,
             recorder: Recorder::new(),
             webhook,
@@ -231,18 +238,22 @@ impl Observer {
         }
     }
 
-    /// Replaces a connection whose backend has grown, to free its memory on the server.
+    /// Replaces the connection after [`RENEWAL_INTERVAL`], and whenever its backend has grown, to
+    /// free that memory on the server.
     ///
     /// Both connections are open for a moment, so the renewal needs a slot. Without a free slot, it
-    /// is tried again after the next check. After a failure, it waits until the backend grows
-    /// again.
+    /// is tried again after the next check. After a failure, the old connection stays until the
+    /// next renewal is due.
     async fn renew_connection(&mut self) -> Result<()> {
         let database = &self.context.database;
+        let now = clock::now();
+        let is_old = (now - self.last_renewal).abs() >= RENEWAL_INTERVAL;
         if let Some(checker) = &mut self.checker
-            && checker.has_large_backend
+            && (checker.has_large_backend || is_old)
             && let Some(_slot) = database.try_slot()
         {
             checker.has_large_backend = false;
+            self.last_renewal = now;
             let mut session = database.connect_without_slot().await?;
             // Health checks never keep a read-only connection, so the old one stays.
             if session.backend.is_read_only {

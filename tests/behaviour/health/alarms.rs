@@ -131,7 +131,7 @@ async fn used_up_partitions_are_failing_although_inserts_work_and_are_still_test
 
 /// Steps the clock right after a health check. A step during a check would look like a difference
 /// between the clocks of the host and the database.
-async fn step_between_checks(scenario: &Scenario, service: &Service, by: TimeDelta) {
+pub(super) async fn step_between_checks(scenario: &Scenario, service: &Service, by: TimeDelta) {
     let clock = &scenario.server.clock;
     service.status_after("/observed_at", clock.now()).await;
     clock.step(by);

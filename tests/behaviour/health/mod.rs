@@ -9,6 +9,7 @@ mod history;
 mod incidents;
 mod numbers;
 mod prepared_transactions;
+mod renewal;
 mod sabotage;
 mod slow_inserts;
 mod stalls;

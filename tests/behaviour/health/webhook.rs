@@ -75,7 +75,7 @@ impl Receiver {
     }
 }
 
-async fn wait_until_stored(scenario: &Scenario, status: &str) {
+pub(super) async fn wait_until_stored(scenario: &Scenario, status: &str) {
     let stored = format!("select from inboxd.webhooks where verdict ^@ '{status}'");
     scenario.wait_for(&stored).await;
 }
