@@ -531,8 +531,9 @@ fn health_report(snapshot: &Snapshot, inboxes_text: &str) -> String {
     }
     if let Some(pause) = &snapshot.paused {
         text += &format!(
-            "Maintenance is paused until {}. To end the pause now, run `inboxd resume`.\n",
-            time(pause.until, clock::now())
+            "Maintenance is paused until {}. {}.\n",
+            time(pause.until, clock::now()),
+            Command::default().advice_to_resume()
         );
     }
     text

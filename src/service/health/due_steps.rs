@@ -91,7 +91,7 @@ impl<'a> DueSteps<'a> {
             };
             return problem
                 .detail(detail)
-                .remedy(format!("Run {}.", self.inboxd.with("resume")));
+                .remedy(format!("{}.", self.inboxd.advice_to_resume()));
         }
 
         let step_error = self.errors_of_due_steps(phase).first().copied();
@@ -428,11 +428,7 @@ impl<'a> DueSteps<'a> {
                 "Finish the work for the rows that match the keep_while condition, or delete those \
                  rows."
             }
-            ErrorKind::InvalidData if self.inbox.policy().keep_while.is_some() => {
-                "Check whether the keep_while condition raises this error for one of the rows."
-            }
-            // No other kind of error has a remedy of its own.
-            _ => "Fix the cause of the error.",
+            _ => &self.cure_for_other_error(error),
         };
         let run = self.inboxd.with("run");
         let mut remedy = format!("{cure} To try again before the next scheduled run, use {run}.");
@@ -441,6 +437,21 @@ impl<'a> DueSteps<'a> {
                 cron job to another time.";
         }
         remedy
+    }
+
+    /// A removal evaluates `keep_while`, which is the operator's SQL and can raise almost any error.
+    fn cure_for_other_error(&self, error: &Error) -> String {
+        let has_other_cause = error.has_dependent_objects() || error.is_disk_full();
+        let set = self.inboxd.with("policy --keep-while CONDITION");
+        match &self.inbox.policy().keep_while {
+            Some(condition) if !has_other_cause => format!(
+                "If the error comes from the keep_while condition ({condition}), set the condition \
+                 again with {}, or pass an empty one to remove it. Otherwise fix the cause of the \
+                 error.",
+                set.with_inbox(self.inbox.name())
+            ),
+            Some(_) | None => "Fix the cause of the error.".into(),
+        }
     }
 
     /// Warns if the last run could not build the filter, or if the filter is far behind.
@@ -492,9 +503,9 @@ impl<'a> DueSteps<'a> {
         let is_requested = guard.is_some_and(|guard| guard.is_filter_requested);
         if self.observation.pause.is_some() && !is_requested {
             return problem.remedy(format!(
-                "Run {}. If the pause must continue, but DDL statements are acceptable, run {} \
-                 instead.",
-                self.inboxd.with("resume"),
+                "{}. Unless the pause has to protect a logical replication or to prevent DDL \
+                 statements, you can run {} now instead.",
+                self.inboxd.advice_to_resume(),
                 self.inboxd.with("repair").with_inbox(self.inbox.name())
             ));
         }
@@ -554,9 +565,14 @@ impl<'a> DueSteps<'a> {
             filter.missing_buckets, filter.buckets
         );
         let repair = self.inboxd.with("repair").with_inbox(self.inbox.name());
+        // A repair creates a table even during a pause, which may protect a replication.
+        let remedy = match self.observation.pause {
+            Some(_) => format!("Once the pause has ended, run {repair} to rebuild the filter."),
+            None => format!("Run {repair} to rebuild the filter."),
+        };
         let problem = Problem::warning(ProblemKind::Filter, "the duplicate filter is overfull")
             .detail(detail)
-            .remedy(format!("Run {repair} to rebuild the filter."));
+            .remedy(remedy);
         Some(problem)
     }
 

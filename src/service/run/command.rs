@@ -43,6 +43,12 @@ impl Command {
             .with(format::shell_word(&partition.to_string()))
     }
 
+    /// Returns the advice on ending a pause, which may protect a replication that a run would stop.
+    pub(crate) fn advice_to_resume(&self) -> String {
+        let resume = self.with("resume");
+        format!("Run {resume} once the reason for the pause has ended")
+    }
+
     /// The command without backticks, for a script.
     pub(crate) fn line(&self) -> String {
         format!("inboxd {}", self.arguments.join(" "))

@@ -219,7 +219,8 @@ async fn an_undo_is_refused_with_the_remedy_before_it_changes_anything() {
     refused.fails(1, "has a retention hold");
     scenario.ok(&["release", "2027-03-03"]).await;
     scenario.ok(&["pause", "--for=1h"]).await;
-    scenario.inboxd(&UNDO).run().await.fails(1, "inboxd resume");
+    let remedy = "`inboxd resume` once the reason for the pause has ended";
+    scenario.inboxd(&UNDO).run().await.fails(1, remedy);
     scenario.ok(&["resume"]).await;
     let costs = scenario
         .ok(&["adopt", "--inbox=inbox", "--undo", "--dry-run"])

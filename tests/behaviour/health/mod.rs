@@ -9,6 +9,7 @@ mod history;
 mod incidents;
 mod numbers;
 mod prepared_transactions;
+mod remedies;
 mod renewal;
 mod sabotage;
 mod slow_inserts;

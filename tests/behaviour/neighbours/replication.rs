@@ -139,6 +139,17 @@ async fn a_publication_of_all_tables_is_a_warning_until_it_is_replaced() {
     assert_eq!(publisher.problems().await, [""; 0]);
 }
 
+/// The old server has the warnings that the page announces, and the advice to keep the pause.
+fn assert_has_expected_warnings(status: &Value) {
+    let problem = |kind: &str| {
+        let mut problems = status["problems"].as_array().unwrap().iter();
+        problems.find(|problem| problem["kind"] == kind).cloned()
+    };
+    assert!(problem("publication").is_some(), "{status}");
+    let remedy = "Run `inboxd resume` once the reason for the pause has ended.";
+    assert_eq!(problem("missing_partition").unwrap()["remedy"], remedy);
+}
+
 #[tokio::test]
 #[ignore = "slow"]
 async fn a_move_to_another_server_keeps_every_message_and_the_maintenance() {
@@ -149,8 +160,11 @@ async fn a_move_to_another_server_keeps_every_message_and_the_maintenance() {
         "Moving to another server",
     );
     let traffic = Traffic::start(&old.app, usual_claim, STORED).await;
+    let service = old.serve().await;
     pair.follow(heading, 0, old).await;
     pair.live_a_day().await;
+    let status = service.status_after("/observed_at", old.server.clock.now());
+    assert_has_expected_warnings(&status.await);
     old.ok(&["init"]).await;
     let log = traffic.assert_processed_once(&old.admin).await;
     old.admin

@@ -52,7 +52,7 @@ pub(super) fn explain_pause(pause: &Pause, inboxd: &Command) -> Finding {
         "" => "maintenance is paused".into(),
         reason => format!("maintenance is paused: {reason}"),
     };
-    Finding::change(cause, format!("Run {}", inboxd.with("resume")))
+    Finding::change(cause, inboxd.advice_to_resume())
 }
 
 /// The objects, publications, partitions and missing privileges that prevent an undo.
