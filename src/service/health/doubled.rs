@@ -1,4 +1,4 @@
-//! Reports the messages that a deduplication gap has doubled, and a count of them that has failed.
+//! Reports the messages that a gap or a restore has doubled, and a count of them that has failed.
 //!
 //! A run often repairs the cause before anybody has seen it. So these warnings outlast the repair,
 //! and end only when an operator acknowledges them.

@@ -439,15 +439,15 @@ impl<'a> DueSteps<'a> {
         remedy
     }
 
-    /// A removal evaluates `keep_while`, which is the operator's SQL and can raise almost any error.
+    /// A removal evaluates `keep_while`, which can raise almost any error.
     fn cure_for_other_error(&self, error: &Error) -> String {
         let has_other_cause = error.has_dependent_objects() || error.is_disk_full();
         let set = self.inboxd.with("policy --keep-while CONDITION");
         match &self.inbox.policy().keep_while {
             Some(condition) if !has_other_cause => format!(
-                "If the error comes from the keep_while condition ({condition}), set the condition \
-                 again with {}, or pass an empty one to remove it. Otherwise fix the cause of the \
-                 error.",
+                "Find the cause of the error. If it is the keep_while condition ({condition}), set \
+                 the condition again with {}, and in your configuration if that sets it. An empty \
+                 value removes the condition.",
                 set.with_inbox(self.inbox.name())
             ),
             Some(_) | None => "Fix the cause of the error.".into(),
@@ -503,8 +503,8 @@ impl<'a> DueSteps<'a> {
         let is_requested = guard.is_some_and(|guard| guard.is_filter_requested);
         if self.observation.pause.is_some() && !is_requested {
             return problem.remedy(format!(
-                "{}. Unless the pause has to protect a logical replication or to prevent DDL \
-                 statements, you can run {} now instead.",
+                "{}. If DDL statements are acceptable during the pause, and it protects no \
+                 logical replication, you can run {} now instead.",
                 self.inboxd.advice_to_resume(),
                 self.inboxd.with("repair").with_inbox(self.inbox.name())
             ));
@@ -565,14 +565,12 @@ impl<'a> DueSteps<'a> {
             filter.missing_buckets, filter.buckets
         );
         let repair = self.inboxd.with("repair").with_inbox(self.inbox.name());
-        // A repair creates a table even during a pause, which may protect a replication.
-        let remedy = match self.observation.pause {
-            Some(_) => format!("Once the pause has ended, run {repair} to rebuild the filter."),
-            None => format!("Run {repair} to rebuild the filter."),
-        };
         let problem = Problem::warning(ProblemKind::Filter, "the duplicate filter is overfull")
             .detail(detail)
-            .remedy(remedy);
+            .remedy(format!(
+                "Run {repair} to rebuild the filter, but not during a pause that protects a \
+                 logical replication."
+            ));
         Some(problem)
     }
 

@@ -166,8 +166,8 @@ impl Observation {
         }
     }
 
-    /// The inboxes for which storing this observation makes a count due, because it records their
-    /// new oids. A restore creates the guard trigger last, so duplicates may have passed before.
+    /// The guarded inboxes that have come from a dump, and whose new oids are recorded when this
+    /// observation is stored. Each needs a count, because a restore creates the guard trigger last.
     pub(crate) fn restored_inboxes(&self) -> impl Iterator<Item = &Inbox> {
         let records_oids = self.conditions().records_expiry();
         self.inboxes

@@ -274,9 +274,9 @@ impl Run {
             self.store_error = error_unless_unreachable(stored.await)?;
 
             let pass = self.make_pass(&observation).await?;
-            // The count after a restore has become due only since this observation.
-            let has_new_count = observation.restored_inboxes().next().is_some();
-            let needs_another = pass.has_tried_other_steps || has_new_count;
+            // Only the next pass can see that the count after a restore has become due.
+            let has_found_restore = observation.restored_inboxes().next().is_some();
+            let needs_another = pass.has_tried_other_steps || has_found_restore;
             if needs_another {
                 passes_left -= 1;
             }

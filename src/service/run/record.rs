@@ -54,10 +54,10 @@ pub(super) fn run_event(id: i64, done: &[DoneStep]) -> Option<Event> {
 
 /// The history event that explains the count after a restore.
 fn restore_event(inbox: &Inbox) -> Event {
+    let name = inbox.name().short();
     let text = format!(
-        "{} has come from a dump. Any messages that consumers inserted during the restore were \
-         not checked for duplicates",
-        inbox.name().short()
+        "{name} has come from a dump. Any messages that consumers inserted during the restore were \
+         not checked for duplicates"
     );
     Event::new(EventKind::Run, Some(inbox.name()), text)
 }
@@ -106,11 +106,11 @@ pub(crate) async fn store_observation(
     store
         .write(observation_sql(observation, &stored_unique_times))
         .await?;
-    store.share_with(&tables).await?;
-    request_doubled_counts(&mut store, context, observation).await?;
     for inbox in observation.restored_inboxes() {
         store.write(vec![restore_event(inbox).insert_sql()]).await?;
     }
+    store.share_with(&tables).await?;
+    request_doubled_counts(&mut store, context, observation).await?;
 
     let unique_at = latest_unique_times(context, stored_unique_times);
     let now = observation.now;

@@ -39,7 +39,7 @@ const SECOND_CHECK: Duration = Duration::from_secs(2);
 /// One check's time budget for test inserts. With many inboxes, the rest wait for later checks.
 const TIME_FOR_TESTS: Duration = Duration::from_secs(1);
 
-/// The connection is renewed at least this often, because its address may lead to another server.
+/// A renewal of the connection is due this often, because its address may lead to another server.
 const RENEWAL_INTERVAL: TimeDelta = TimeDelta::minutes(10);
 
 /// The renewal of the connection delays the next health check by at most this time.
@@ -94,8 +94,7 @@ pub(super) struct Observer {
     checker: Option<Checker>,
     /// The database that the checker is connected to. `None` before the first check.
     target: Option<String>,
-    /// When the renewal of the connection was last attempted.
-    last_renewal: DateTime<Utc>,
+    last_renewal_attempt: DateTime<Utc>,
     /// When a health check last found the database unreadable or read-only.
     last_outage: Option<Instant>,
     recorder: Recorder,
@@ -124,7 +123,7 @@ impl Observer {
             refreshes: refresh_receiver,
             checker: None,
             target: None,
-            last_renewal: clock::now(),
+            last_renewal_attempt: clock::now(),
             last_outage: None,
             recorder: Recorder::new(),
             webhook,
@@ -247,13 +246,13 @@ impl Observer {
     async fn renew_connection(&mut self) -> Result<()> {
         let database = &self.context.database;
         let now = clock::now();
-        let is_old = (now - self.last_renewal).abs() >= RENEWAL_INTERVAL;
+        let is_old = (now - self.last_renewal_attempt).abs() >= RENEWAL_INTERVAL;
         if let Some(checker) = &mut self.checker
             && (checker.has_large_backend || is_old)
             && let Some(_slot) = database.try_slot()
         {
             checker.has_large_backend = false;
-            self.last_renewal = now;
+            self.last_renewal_attempt = now;
             let mut session = database.connect_without_slot().await?;
             // Health checks never keep a read-only connection, so the old one stays.
             if session.backend.is_read_only {

@@ -295,13 +295,8 @@ async fn an_overfull_bucket_stays_missing_until_a_repair_which_many_of_them_call
     let status = status(&scenario).await;
     assert_eq!(status["status"], "warning");
     assert_eq!(status["problems"][0]["kind"], "filter");
-
-    // A repair would stop a replication that a pause protects.
-    scenario.ok(&["pause", "--for=1h"]).await;
-    let paused = scenario.inboxd(&["status"]).run().await.stdout;
-    let remedy = "Once the pause has ended, run `inboxd repair";
-    assert!(paused.contains(remedy), "{paused}");
-    scenario.ok(&["resume"]).await;
+    let remedy = status["problems"][0]["remedy"].to_string();
+    assert!(remedy.contains("not during a pause"), "{remedy}");
 
     // The crowded partitions have expired by now.
     scenario.follow_remedy().await;

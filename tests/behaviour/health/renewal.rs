@@ -78,7 +78,32 @@ impl Site {
         step_between_checks(&self.first, service, ELEVEN_MINUTES).await;
     }
 
-    /// After any renewal that is due, a run is refused, and the status is only a warning that has this cause.
+    /// Steps the clock, and returns whether the service then opens a connection. Asserts that it
+    /// does not keep opening them.
+    async fn connects_after(&self, service: &Service, step: TimeDelta) -> bool {
+        let before = self.settled_connections(service).await;
+        step_between_checks(&self.first, service, step).await;
+        // After a step back, the time of the last check lies in the future.
+        eventually("a check after the step", async || {
+            let status = service.status().await?;
+            let observed_at: DateTime<Utc> = status["observed_at"].as_str()?.parse().ok()?;
+            (observed_at <= self.first.server.clock.now()).then_some(())
+        })
+        .await;
+        self.settled_connections(service).await > before
+    }
+
+    /// Waits until several checks in a row open no connection, and returns the number so far.
+    async fn settled_connections(&self, service: &Service) -> u64 {
+        eventually("checks without a new connection", async || {
+            let before = self.proxy.connections();
+            self.after_checks(service).await;
+            (self.proxy.connections() == before).then_some(before)
+        })
+        .await
+    }
+
+    /// Asserts that a run is refused, and that the status is only a warning with this cause.
     async fn assert_only_runs_fail(&self, service: &Service, cause: &str) {
         self.after_checks(service).await;
         assert!(!service.send("POST", "/v1/runs").await.status().is_success());
@@ -122,19 +147,9 @@ async fn the_connection_is_renewed_once_in_ten_minutes_even_if_the_clock_is_set_
     let site = Site::new().await;
     let service = site.serve(DAILY).await;
 
-    for (minutes, renewals) in [(5, 0), (6, 1), (-11, 1)] {
-        let connections = site.proxy.connections();
-        step_between_checks(&site.first, &service, TimeDelta::minutes(minutes)).await;
-        let has_been_reset = async || {
-            let observed_at = service.status().await?["observed_at"]
-                .as_str()?
-                .parse::<DateTime<Utc>>()
-                .ok();
-            (observed_at? <= site.first.server.clock.now()).then_some(())
-        };
-        eventually::<()>("a check under the new time", has_been_reset).await;
-        site.after_checks(&service).await;
-        assert_eq!(site.proxy.connections() - connections, renewals);
+    for (minutes, is_due) in [(4, false), (7, true), (-11, true)] {
+        let step = TimeDelta::minutes(minutes);
+        assert_eq!(site.connects_after(&service, step).await, is_due, "{step}");
     }
 }
 
@@ -157,13 +172,8 @@ async fn the_health_check_keeps_the_only_connection_that_its_role_may_have() {
     let service = site.serve(DAILY).await;
     let limit = "alter role app connection limit 1";
     site.first.admin.execute(limit).await;
-    site.after_checks(&service).await;
 
-    // The attempt is not repeated after each check.
-    let connections = site.proxy.connections();
-    step_between_checks(&site.first, &service, ELEVEN_MINUTES).await;
-    site.after_checks(&service).await;
-    assert_eq!(site.proxy.connections() - connections, 1);
+    assert!(site.connects_after(&service, ELEVEN_MINUTES).await);
     site.assert_only_runs_fail(&service, "too many connections")
         .await;
 }
@@ -198,7 +208,7 @@ async fn check(services: &[Service]) {
 async fn two_instances_post_each_change_once_across_renewals_and_a_switch_of_servers() {
     let (site, mut receiver) = (Site::new().await, Receiver::start().await);
     // The test asks for each check, so that it does not step the clock during one.
-    let config = format!("{DAILY}\n{}", receiver.config.replace("200ms", "60s"));
+    let config = format!("{DAILY}\n{}", receiver.config_with_interval("60s"));
     let earlier = site.start(&config).await;
     receiver.expect("healthy", &[]).await;
     wait_until_stored(&site.first, "healthy").await;
@@ -215,7 +225,8 @@ async fn two_instances_post_each_change_once_across_renewals_and_a_switch_of_ser
                 scenario.server.clock.step(ELEVEN_MINUTES);
             }
             check(&services).await;
-            assert!(site.proxy.connections() >= connections + 6 + 2);
+            let (requests, renewals) = (6, 2);
+            assert!(site.proxy.connections() >= connections + requests + renewals);
 
             current.app.execute(change).await;
             check(&services).await;

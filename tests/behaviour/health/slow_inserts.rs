@@ -55,7 +55,7 @@ async fn a_filter_that_is_discarded_during_a_pause_is_a_warning_and_is_not_rebui
         OUTDATED,
         "searches 3 partitions",
         "`inboxd resume` once the reason for the pause has ended",
-        "Unless the pause has to protect a logical replication",
+        "it protects no logical replication",
         "inboxd repair",
     ] {
         assert!(problem.contains(expected), "{problem}");

@@ -33,6 +33,11 @@ impl Receiver {
         Self { config, messages }
     }
 
+    /// The configuration with another interval of health checks.
+    pub(super) fn config_with_interval(&self, interval: &str) -> String {
+        self.config.replace("200ms", interval)
+    }
+
     fn serve(&self, scenario: &Scenario) -> Service {
         scenario.inboxd(&["serve"]).config(&self.config).start()
     }
@@ -136,9 +141,7 @@ async fn a_restart_repeats_no_alarm_and_posts_the_all_clear() {
 async fn serve_by_default(scenario: &Scenario, receiver: &Receiver, port: u16) -> Service {
     let database = Database::on_port(port, "postgres").as_role("app");
     let program = inboxd(&database, &["serve"]).clock(&scenario.server.clock);
-    let service = program
-        .config(&receiver.config.replace("200ms", "5s"))
-        .start();
+    let service = program.config(&receiver.config_with_interval("5s")).start();
     service.wait_for_status("healthy").await;
     // By the end of its next check, the service has tried the lock.
     service

@@ -48,7 +48,7 @@ pub(crate) enum EventKind {
     #[serde(rename = "exposure")]
     #[strum(serialize = "exposure")]
     DeduplicationGap,
-    /// The number of messages that were processed twice, as counted after a deduplication gap.
+    /// The number of messages that were processed twice, as counted after a gap or a restore.
     Count,
     Run,
     Policy,

@@ -157,7 +157,7 @@ async fn a_restore_with_everything_stopped_is_no_incident() {
     let levels = levels_of_events(&scenario, "").await;
     assert!(levels.iter().all(|level| level == "info"), "{levels:?}");
     let count = scenario.events("count").await[0].to_string();
-    assert!(count.contains("lower limit"), "{count}");
+    assert!(count.contains("As far as a count can tell"), "{count}");
 }
 
 #[tokio::test]
@@ -188,13 +188,14 @@ async fn a_copy_from_a_template_is_not_counted() {
     assert_is_not_counted(&scenario).await;
 }
 
-/// That is so if `inboxd repair` has rebuilt the filter during a pause.
+/// No other step is due if `inboxd repair` has rebuilt the filter during a pause.
 #[tokio::test]
 async fn a_run_and_the_service_count_at_once_even_if_no_other_step_is_due() {
     let scenario = Scenario::inbox().await;
     scenario.app.execute(AS_AFTER_RESTORE).await;
     assert_eq!(scenario.run().await.steps(), ["count_doubled inbox"]);
 
+    // The commands make the health check read the recorded oids again.
     let _service = scenario.serve().await;
     scenario.ok(&["pause", "--for=1h"]).await;
     scenario.app.execute(AS_AFTER_RESTORE).await;

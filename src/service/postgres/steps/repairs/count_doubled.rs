@@ -1,4 +1,4 @@
-//! Step: counts the messages that a deduplication gap has doubled, and records their number.
+//! Step: counts the messages that a gap or a restore has doubled, and records their number.
 //!
 //! The step reads the keys of all partitions and changes no row of the inbox. It blocks no insert,
 //! and is cancelled if a migration waits for it.
@@ -97,13 +97,13 @@ fn count_event(inbox: &Inbox, messages: i64) -> Event {
     let name = inbox.name();
     let verb = if messages == 1 { "was" } else { "were" };
     let description = format!(
-        "Duplicate detection was interrupted, and {} has {} that {verb} processed twice",
+        "Duplicate detection was interrupted. As far as a count can tell, {} has {} that {verb} \
+         processed twice",
         name.short(),
         format::count(messages, "message")
     );
 
     let mut event = Event::new(EventKind::Count, Some(name), description);
-    event.detail = Some("This is a lower limit: it counts only keys that are stored twice.".into());
     if messages > 0 {
         event.level = Level::Warning;
     }
