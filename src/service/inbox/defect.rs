@@ -51,6 +51,8 @@ pub(crate) enum Defect {
     MissingKey {
         key: Key,
         tables: Vec<QualifiedName>,
+        /// The parent's primary key, if a restore has left it invalid because of duplicate rows.
+        invalid_key: Option<Identifier>,
     },
 
     // An operator has to repair the following defects by hand.

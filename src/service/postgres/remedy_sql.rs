@@ -21,9 +21,13 @@ pub(crate) fn cure(defect: &Defect, inbox: &QualifiedName) -> Vec<Sql> {
         Defect::OldVersion { guard, policy } => {
             replace_old_state(inbox, guard.as_ref(), policy.as_ref())
         }
-        Defect::MissingKey { key, tables } => tables
+        Defect::MissingKey {
+            key,
+            tables,
+            invalid_key,
+        } => tables
             .iter()
-            .map(|partition| deduplicate_and_add_key(partition, key))
+            .map(|partition| deduplicate_and_add_key(partition, key, invalid_key.as_ref()))
             .collect(),
         Defect::UnmarkedPartitions(partitions) => {
             partitions.iter().map(comments::mark_sql).collect()
@@ -120,8 +124,13 @@ fn add_column(table: &QualifiedName, column: &Column) -> Sql {
     )
 }
 
-/// Moves all but the first row of each key into a new table, and then adds the key.
-fn deduplicate_and_add_key(table: &QualifiedName, key: &Key) -> Sql {
+/// Moves all but the first row of each key into a new table, and then adds the key, which replaces
+/// the `invalid` one.
+fn deduplicate_and_add_key(table: &QualifiedName, key: &Key, invalid: Option<&Identifier>) -> Sql {
+    let mut add = key_sql::add_constraint(key);
+    if let Some(invalid) = invalid {
+        add = sql!("drop constraint {invalid}, {add}", invalid, add);
+    }
     sql!(
         "create table {saved} as with extra as (\
          delete from {table} where (tableoid, ctid) in (select tableoid, ctid from (\
@@ -132,7 +141,7 @@ fn deduplicate_and_add_key(table: &QualifiedName, key: &Key) -> Sql {
         saved = table.with_suffix("dups"),
         table,
         columns = key.names(),
-        add = key_sql::add_constraint(key),
+        add,
     )
 }
 

@@ -160,6 +160,30 @@ async fn a_restore_with_everything_stopped_is_no_incident() {
     assert!(count.contains("As far as a count can tell"), "{count}");
 }
 
+/// A UUIDv7 inbox needs no count, because its primary key fails as that of an ordinary table does.
+#[tokio::test]
+#[ignore = "slow"]
+async fn a_restore_of_a_uuidv7_inbox_beside_a_consumer_fails_and_the_remedy_lists_the_messages() {
+    let scenario = dump_with_fifty(application(UUIDV7).await).await;
+    let restore = async |sections: &str| {
+        let script = format!(
+            "pg_restore {sections} --dbname '{}' dump",
+            scenario.admin.url
+        );
+        scenario.shell(&script, &[]).await.status.success()
+    };
+    assert!(restore("--section=pre-data --section=data").await);
+    assert_eq!(deliver_fifty(&scenario).await, 50);
+    assert!(!restore("--section=post-data").await);
+
+    let problem = "inbox: a partition has no unique index on the message key";
+    assert_eq!(scenario.problems().await[0], problem);
+    scenario.follow_remedy().await;
+    let listed = "select count(*) from inbox_dups";
+    assert_eq!(scenario.admin.value::<i64>(listed).await, 50);
+    assert_is_maintained(&scenario).await;
+}
+
 #[tokio::test]
 async fn a_uuidv7_inbox_from_a_dump_is_not_counted() {
     let scenario = Scenario::inbox_with(&[UUIDV7]).await;
