@@ -579,6 +579,29 @@ mod tests {
     }
 
     #[test]
+    fn only_a_change_of_a_safeguard_is_dated() {
+        cases! {
+            given inbox = Facts::guarded().inbox();
+            check inbox.stored.changed_at;
+
+            retain_for(&mut inbox, 3) => None;
+            retain_for(&mut inbox, 4) => Some(at(22, 12));
+        }
+    }
+
+    #[test]
+    fn only_an_adopted_table_that_is_partitioned_has_no_key() {
+        cases! {
+            given facts = Facts::guarded();
+            check facts.inbox().keyless_table().is_some();
+
+            facts.adopt() => false;
+            facts.partition(20).is_partitioned = true => false;
+            facts.adopt().is_partitioned = true => true;
+        }
+    }
+
+    #[test]
     fn a_partition_is_lost_if_it_had_messages_that_have_not_expired() {
         let begin_removal = |facts: &mut Facts| {
             facts.detach(20);

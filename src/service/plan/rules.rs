@@ -165,6 +165,7 @@ fn reattach(inbox: &Inbox, conditions: Conditions) -> Vec<Step> {
 mod tests {
     use std::time::Duration;
 
+    use super::*;
     use crate::service::{
         fixtures::*,
         inbox::{BYPASSED, Bound},
@@ -195,7 +196,7 @@ mod tests {
 
         let mut inbox = Facts::by_message_id().inbox();
         inbox.stored.removed_until = Bound::At(at(18, 0));
-        let step = super::store_policy(&inbox).unwrap();
+        let step = store_policy(&inbox).unwrap();
         assert!(step.reason.starts_with("record which partitions"));
     }
 
@@ -259,6 +260,24 @@ mod tests {
                 facts.change_guard(|state| state.is_filter_requested = true);
                 facts.change_guard(|state| state.is_pinned = true);
             } => "";
+        }
+    }
+
+    #[test]
+    fn a_count_during_a_pause_needs_a_complete_filter_or_the_request_for_one() {
+        let mut due = Facts::guarded().inbox();
+        due.doubled.is_count_due = true;
+        let is_count = |step: &Step| step.phase == Phase::Count;
+        cases! {
+            given state = due.guard.clone().unwrap();
+            check {
+                due.guard = Some(state);
+                plan_during_pause(&due, Conditions::at(at(22, 12))).iter().any(is_count)
+            };
+
+            unchanged() => true;
+            state.filter = None => false;
+            { state.filter = None; state.is_filter_requested = true } => true;
         }
     }
 

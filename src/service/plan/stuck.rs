@@ -28,8 +28,8 @@ pub(crate) enum RemovalAttempt {
 /// 2. The period lasts from the first to the last of the consecutive runs that have found it stuck.
 ///    The wait for the next run therefore never counts.
 /// 3. A hold, a pause, an undo or a restart of the removal delay ends the period.
-/// 4. A postponed run has learnt nothing, so it neither ends nor extends the period. It can still
-///    see a foreign key.
+/// 4. A run that postpones the removal for a standby does not find out whether it would fail, so it
+///    leaves the period as it is. A foreign key shows without an attempt, and extends the period.
 pub(crate) fn stuck_after_run(
     partition: &Partition,
     inbox: &Inbox,

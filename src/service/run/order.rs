@@ -1,7 +1,8 @@
 //! Decides in which order a run takes the due steps of its inboxes.
 //!
-//! A run may block the same consumers only once: see rule 8 in `rules.rs`. Inboxes that compete for
-//! that one wait take turns, so that an inbox whose waits always fail cannot starve another.
+//! Once a failed wait for a lock has blocked consumers, a run skips every step that could block
+//! them again, even for another inbox: see rule 8 in `rules.rs`. The inbox whose wait has failed
+//! therefore goes last in the next run. Otherwise the others might never be maintained.
 
 use chrono::{DateTime, Utc};
 

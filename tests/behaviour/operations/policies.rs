@@ -1,5 +1,7 @@
 //! The database knows its inboxes and their policies. No default replaces a missing setting.
 
+use chrono::TimeDelta;
+
 use crate::support::scenario::{FIRST_PARTITION, Scenario, attempt};
 
 /// An inbox that keeps 30 days, 20 days after its first message.
@@ -128,7 +130,11 @@ async fn a_shortened_retention_takes_effect_after_the_removal_delay() {
     let scenario = twenty_days_of_thirty().await;
     scenario.ok(&["policy", "--retention", "15d"]).await;
     scenario.run().await;
-    scenario.live_days(2).await;
+    scenario.server.clock.step(TimeDelta::hours(23));
+    scenario.run().await;
+    assert!(scenario.is_attached(FIRST_PARTITION).await);
+
+    scenario.live_days(1).await;
     assert!(!scenario.exists(FIRST_PARTITION).await);
     assert_eq!(scenario.problems().await, [""; 0]);
 }

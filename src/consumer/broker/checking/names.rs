@@ -17,7 +17,8 @@ pub(crate) enum Protection {
     Unchecked,
 }
 
-/// Registers the consumer's name, unless the inbox's key has it. Fails if another consumer is
+/// Registers the consumer's name. That is unnecessary if the name is stored in a column of the
+/// message key, because each consumer then has its own rows. Fails if another consumer is
 /// registered for the inbox, or if the role may not register.
 pub(crate) async fn register(
     settings: &Settings,

@@ -197,8 +197,9 @@ impl Pause {
 
     /// Whether a message may be dead-lettered outside a pause. If so, the dead letter is counted.
     ///
-    /// A service that degrades before it fails makes good messages suspect. If no new message
-    /// arrives to start a pause, only this limit protects them.
+    /// If a service that the handler calls fails for some messages before it fails for all, those
+    /// messages become suspect by rule 1, although they are good. Suspects rarely count towards a
+    /// pause, so unless new messages fail too, only this limit keeps them from being dead-lettered.
     pub(crate) fn permit_dead_letter(&mut self, now: Instant) -> bool {
         let Some(threshold) = self.threshold else {
             return true;
