@@ -186,6 +186,10 @@ unique_indexes as not materialized (
       order by position
     ),
     'is_primary', indisprimary,
+    'is_invalid_constraint', not indisvalid and exists (
+      select from pg_constraint
+      where conrelid = indrelid and conindid = indexrelid and contype in ('p', 'u')
+    ),
     'is_valid', indisvalid,
     'is_partial', indpred is not null,
     'has_expressions', indexprs is not null,

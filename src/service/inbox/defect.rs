@@ -4,7 +4,7 @@
 #![deny(clippy::wildcard_enum_match_arm)]
 
 use super::{
-    Identifier, Inheritance, Key, LoginObstacle, PartitionBy, QualifiedName, SessionSetting,
+    Identifier, Index, Inheritance, Key, LoginObstacle, PartitionBy, QualifiedName, SessionSetting,
     TableObject,
 };
 
@@ -51,8 +51,8 @@ pub(crate) enum Defect {
     MissingKey {
         key: Key,
         tables: Vec<QualifiedName>,
-        /// The parent's primary key, if a restore has left it invalid because of duplicate rows.
-        invalid_key: Option<Identifier>,
+        /// The parent's constraint, if a restore has left it invalid because of duplicate rows.
+        invalid_key: Option<Box<Index>>,
     },
 
     // An operator has to repair the following defects by hand.

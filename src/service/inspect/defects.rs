@@ -5,8 +5,8 @@ use std::collections::BTreeSet;
 
 use super::{FixedFunction, adjustments, consumer_access, guard_defects};
 use crate::service::inbox::{
-    Defect, GuardState, Identifier, Key, Parent, PartitionBy, QualifiedName, Relation,
-    StoredPolicy, TableObject, Trigger, marker,
+    Defect, GuardState, Key, Parent, PartitionBy, QualifiedName, Relation, StoredPolicy,
+    TableObject, Trigger, marker,
 };
 
 /// Checks that a table is partitioned and keyed as an inbox must be, and returns its key. If
@@ -146,12 +146,12 @@ fn missing_key(table: &Parent, key: &Key) -> Option<Defect> {
     } else {
         vec![table.name.clone()]
     };
-    let primary_key = table.unique_indexes.iter().find(|index| index.is_primary);
-    let invalid_key = primary_key.filter(|index| !index.is_valid && index.columns == key.names());
+    let mut indexes = table.unique_indexes.iter();
+    let invalid_key = indexes.find(|it| it.is_invalid_constraint && it.columns == key.names());
     Some(Defect::MissingKey {
         key: key.clone(),
         tables,
-        invalid_key: invalid_key.map(|index| Identifier(index.name.name.clone())),
+        invalid_key: invalid_key.cloned().map(Box::new),
     })
 }
 

@@ -6,8 +6,8 @@ use std::collections::BTreeSet;
 
 use super::{Sql, ddl::comments, key_sql, sql};
 use crate::service::inbox::{
-    Column, Defect, Identifier, Inbox, Inheritance, Key, LoginObstacle, MissingAccess, Partition,
-    QualifiedName, SessionSetting, Stage, marker,
+    Column, Defect, Identifier, Inbox, Index, Inheritance, Key, LoginObstacle, MissingAccess,
+    Partition, QualifiedName, SessionSetting, Stage, marker,
 };
 
 /// Returns the statements that fix a defect. Empty if a run repairs it, or if SQL cannot.
@@ -27,7 +27,7 @@ pub(crate) fn cure(defect: &Defect, inbox: &QualifiedName) -> Vec<Sql> {
             invalid_key,
         } => tables
             .iter()
-            .map(|partition| deduplicate_and_add_key(partition, key, invalid_key.as_ref()))
+            .map(|partition| deduplicate_and_add_key(partition, key, invalid_key.as_deref()))
             .collect(),
         Defect::UnmarkedPartitions(partitions) => {
             partitions.iter().map(comments::mark_sql).collect()
@@ -124,13 +124,22 @@ fn add_column(table: &QualifiedName, column: &Column) -> Sql {
     )
 }
 
-/// Moves all but the first row of each key into a new table, and then adds the key, which replaces
-/// the `invalid` one.
-fn deduplicate_and_add_key(table: &QualifiedName, key: &Key, invalid: Option<&Identifier>) -> Sql {
-    let mut add = key_sql::add_constraint(key);
-    if let Some(invalid) = invalid {
-        add = sql!("drop constraint {invalid}, {add}", invalid, add);
-    }
+/// Moves all but the first row of each key into a new table, and then adds the key. It takes the
+/// name and the kind of an `invalid` one, because consumers may use `on conflict on constraint`.
+fn deduplicate_and_add_key(table: &QualifiedName, key: &Key, invalid: Option<&Index>) -> Sql {
+    let add = match invalid {
+        Some(old) => sql!(
+            "drop constraint {name}, add constraint {name} {kind} ({columns})",
+            name = Identifier(old.name.name.clone()),
+            kind = Sql::fixed(if old.is_primary {
+                "primary key"
+            } else {
+                "unique"
+            }),
+            columns = key.names(),
+        ),
+        None => key_sql::add_constraint(key),
+    };
     sql!(
         "create table {saved} as with extra as (\
          delete from {table} where (tableoid, ctid) in (select tableoid, ctid from (\

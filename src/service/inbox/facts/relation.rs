@@ -109,6 +109,8 @@ pub(crate) struct Index {
     pub(crate) columns: Vec<Identifier>,
     pub(crate) is_primary: bool,
     pub(crate) is_valid: bool,
+    /// Whether this is the invalid index of a primary key or of a unique constraint.
+    pub(crate) is_invalid_constraint: bool,
     pub(crate) is_partial: bool,
     pub(crate) has_expressions: bool,
     /// Whether this is a deferrable or exclusion constraint. `on conflict` treats those specially.

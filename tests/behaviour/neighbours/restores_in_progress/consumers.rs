@@ -164,7 +164,39 @@ async fn a_restore_with_everything_stopped_is_no_incident() {
 #[tokio::test]
 #[ignore = "slow"]
 async fn a_restore_of_a_uuidv7_inbox_beside_a_consumer_fails_and_the_remedy_lists_the_messages() {
-    let scenario = dump_with_fifty(application(UUIDV7).await).await;
+    let scenario = restore_uuidv7_beside_a_consumer(application(UUIDV7).await).await;
+    let listed = "select count(*) from inbox_dups";
+    assert_eq!(scenario.admin.value::<i64>(listed).await, 50);
+    assert_is_maintained(&scenario).await;
+}
+
+#[tokio::test]
+#[ignore = "slow"]
+async fn a_restore_with_duplicates_has_a_remedy_that_keeps_the_name_and_the_kind_of_the_key() {
+    for kind in ["primary key", "unique"] {
+        let application = Scenario::empty().await;
+        let table = format!(
+            "create table inbox (message_id uuid not null, topic text,
+                 constraint once {kind} (message_id))"
+        );
+        application.app.execute(&table).await;
+        let adopt = ["adopt", "--inbox=inbox", "--yes", "--ahead=14", UUIDV7];
+        application.ok(&adopt).await;
+        let scenario = restore_uuidv7_beside_a_consumer(application).await;
+
+        let keys = "select string_agg(conname || ' ' || lower(pg_get_constraintdef(oid)), ', ')
+            from pg_constraint where conrelid = 'inbox'::regclass and contype in ('p', 'u')";
+        let keys: String = scenario.app.value(keys).await;
+        assert_eq!(keys, format!("once {kind} (message_id)"));
+        let duplicate = insert_id(later_message_id(DAY_OF_DUMP, 100))
+            .replace("on conflict", "on conflict on constraint once");
+        assert_eq!(attempt(&scenario.app, &duplicate).await, Ok(0));
+    }
+}
+
+/// Stores 50 messages twice during a restore, which fails, and then follows the remedy.
+async fn restore_uuidv7_beside_a_consumer(application: Scenario) -> Scenario {
+    let scenario = dump_with_fifty(application).await;
     let restore = async |sections: &str| {
         let script = format!(
             "pg_restore {sections} --dbname '{}' dump",
@@ -179,9 +211,7 @@ async fn a_restore_of_a_uuidv7_inbox_beside_a_consumer_fails_and_the_remedy_list
     let problem = "inbox: a partition has no unique index on the message key";
     assert_eq!(scenario.problems().await[0], problem);
     scenario.follow_remedy().await;
-    let listed = "select count(*) from inbox_dups";
-    assert_eq!(scenario.admin.value::<i64>(listed).await, 50);
-    assert_is_maintained(&scenario).await;
+    scenario
 }
 
 #[tokio::test]
