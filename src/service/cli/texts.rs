@@ -530,11 +530,13 @@ fn health_report(snapshot: &Snapshot, inboxes_text: &str) -> String {
         );
     }
     if let Some(pause) = &snapshot.paused {
-        text += &format!(
-            "Maintenance is paused until {}. {}.\n",
-            time(pause.until, clock::now()),
-            Command::default().advice_to_resume()
-        );
+        let until = time(pause.until, clock::now());
+        text += &format!("Maintenance is paused until {until}.");
+        // The remedy of a failing problem may be to resume at once.
+        if snapshot.status != Status::Failing {
+            text += &format!(" {}.", Command::default().advice_to_resume());
+        }
+        text += "\n";
     }
     text
 }

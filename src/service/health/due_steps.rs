@@ -3,7 +3,7 @@
 
 use chrono::{DateTime, TimeDelta, Utc};
 
-use super::{Problem, ProblemKind, overdue, remedies};
+use super::{Problem, ProblemKind, Status, overdue, remedies};
 use crate::service::{
     error::{Error, ErrorKind},
     format::{count, date, rounded, time},
@@ -89,9 +89,16 @@ impl<'a> DueSteps<'a> {
                 "" => "Maintenance is paused.".into(),
                 reason => format!("Maintenance is paused: {reason}"),
             };
-            return problem
-                .detail(detail)
-                .remedy(format!("{}.", self.inboxd.advice_to_resume()));
+            let remedy = match problem.severity {
+                Status::Failing => format!(
+                    "If the pause protects a logical replication, or the problem is intended, keep \
+                     the pause. Otherwise run {} and {} now.",
+                    self.inboxd.with("resume"),
+                    self.inboxd.with("run")
+                ),
+                Status::Warning | Status::Healthy => format!("{}.", self.inboxd.advice_to_resume()),
+            };
+            return problem.detail(detail).remedy(remedy);
         }
 
         let step_error = self.errors_of_due_steps(phase).first().copied();

@@ -404,7 +404,10 @@ pub(super) fn accepted_duplicate_problem(inbox: &Inbox, inboxd: &Command) -> Pro
     let name = inbox.name();
     let repair = inboxd.with("repair").with_inbox(name);
     let first_step = match inbox.guard {
-        Some(_) => format!("Run {repair}. If a repair has not helped, an index"),
+        Some(_) => format!(
+            "Unless a pause protects a logical replication, run {repair}. If a repair has not \
+             helped, an index"
+        ),
         None => "An index".into(),
     };
     Problem::accepted_duplicate().remedy(format!(

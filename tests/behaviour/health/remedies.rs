@@ -1,4 +1,5 @@
-//! A remedy neither ends a pause too early, nor hides that `keep_while` has stopped a removal.
+//! A remedy ends a pause neither too early nor too late, and does not hide that `keep_while` has
+//! stopped a removal.
 
 use crate::support::scenario::{FIRST_PARTITION, Scenario};
 
@@ -17,6 +18,53 @@ async fn the_status_says_to_resume_only_once_the_reason_for_the_pause_has_ended(
     let advice = "`inboxd resume` once the reason for the pause has ended";
     assert_eq!(status.matches("resume").count(), 2, "{status}");
     assert_eq!(status.matches(advice).count(), 2, "{status}");
+}
+
+/// Damages a paused inbox on its second day, and follows the remedy for an unneeded pause.
+async fn resume_after(damage: &str) -> Scenario {
+    let scenario = Scenario::inbox().await;
+    scenario.live_days(1).await;
+    scenario.ok(&["pause", "--for=3d"]).await;
+    scenario.app.execute(damage).await;
+
+    let status = scenario.inboxd(&["status"]).run().await.stdout;
+    let remedy = "  If the pause protects a logical replication, or the problem is intended, keep \
+                  the pause. Otherwise run `inboxd resume` and `inboxd run` now.\n";
+    assert!(status.contains(remedy), "{status}");
+    assert!(!status.contains("once the reason"), "{status}");
+    assert!(!status.contains("inboxd repair"), "{status}");
+
+    scenario.ok(&["resume"]).await;
+    scenario.inboxd(&["run"]).run().await;
+    scenario
+}
+
+#[tokio::test]
+async fn a_disabled_guard_does_not_wait_for_the_end_of_a_pause() {
+    let scenario = resume_after("alter table inbox disable trigger inboxd_guard").await;
+    assert_eq!(scenario.problems().await, [""; 0]);
+    assert_eq!(scenario.deliver(1).await, Ok(0));
+}
+
+#[tokio::test]
+#[ignore = "slow"]
+async fn a_detached_partition_does_not_wait_for_the_end_of_a_pause() {
+    let detach = format!("alter table inbox detach partition {FIRST_PARTITION}");
+    let scenario = resume_after(&detach).await;
+    assert_eq!(scenario.problems().await, [""; 0]);
+    assert_eq!(scenario.deliver(1).await, Ok(0));
+}
+
+#[tokio::test]
+#[ignore = "slow"]
+async fn the_statements_that_a_detached_partition_needs_are_offered_once_the_pause_has_ended() {
+    let damage = format!(
+        "alter table inbox detach partition {FIRST_PARTITION}; alter table inbox add note text"
+    );
+    let scenario = resume_after(&damage).await;
+    scenario.follow_remedy().await;
+    scenario.run().await;
+    assert_eq!(scenario.problems().await, [""; 0]);
 }
 
 async fn inbox_with_condition(condition: &str) -> Scenario {

@@ -175,6 +175,10 @@ async fn a_move_to_another_server_keeps_every_message_and_the_maintenance() {
         .await;
     pair.assert_caught_up().await;
 
+    let status = new.inboxd(&["status"]).run().await;
+    assert_eq!(status.code, Some(2), "{status:?}");
+    assert!(status.stdout.contains("keep the pause"), "{status:?}");
+
     let first = log.acknowledged.last().unwrap() + 1;
     let traffic = Traffic::start(&new.app, usual_claim, first).await;
     pair.follow(heading, 1, new).await;
