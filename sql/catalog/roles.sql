@@ -59,10 +59,20 @@ select parent.oid::bigint as parent, json_build_object(
       select from unnest(polroles) as named where named = 0 or pg_has_role(role.oid, named, 'usage')
     )
   ),
+  -- `offset 0` makes each step a lookup that can use the index of pg_auth_members. A join could
+  -- read that whole table for each role. The membership in pg_database_owner has no row there.
   'groups', array(
-    select rolname from pg_roles as other
-    where other.oid = any (parent.named_roles) and not role.rolsuper
-      and pg_has_role(role.oid, other.oid, 'usage')
+    with recursive reached (oid) as (
+      values (role.oid), ('pg_database_owner'::regrole::oid)
+      union
+      select roleid from reached
+      cross join lateral (
+        select roleid from pg_auth_members where member = reached.oid offset 0
+      ) as membership
+    )
+    select pg_get_userbyid(reached.oid) from reached
+    where reached.oid <> role.oid and not role.rolsuper
+      and pg_has_role(role.oid, reached.oid, 'usage')
   ),
   -- The value of each setting that a new session of the role gets.
   'settings', array(
@@ -81,8 +91,9 @@ cross join cast(
   parent.relrowsecurity and not role.rolbypassrls
   and not pg_has_role(role.oid, parent.relowner, 'usage') as boolean
 ) as row_security (applies)
+-- A superuser may insert anywhere, so that privilege does not make it a consumer.
 where role.oid = any (parent.named_roles || parent.relowner)
-  or (role.rolname = session_user or not role.rolsuper and role.rolname !~ '^pg_')
+  or not role.rolsuper and role.rolname !~ '^pg_'
     and has_any_column_privilege(role.oid, parent.oid, 'insert')
   or role.rolcanlogin and not role.rolsuper and exists (
     select from unnest(parent.named_roles) as named where pg_has_role(role.oid, named, 'usage')

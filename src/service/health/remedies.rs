@@ -8,13 +8,17 @@
 use super::{Problem, ProblemKind as Kind, Status};
 use crate::service::{
     format,
-    inbox::{Defect, Identifier, Inbox, MissingAccess, Policy, QualifiedName, TableObject},
+    inbox::{
+        Defect, Identifier, Inbox, LostAccess, MissingAccess, Policy, QualifiedName, TableObject,
+    },
     inspect::{SubscriberRisk, UnusableTable},
     postgres::{Sql, remedy_sql},
     run::command::Command,
 };
 
 const IN_CONSUMER: &str = "Any logic that you still need belongs in the consumer";
+const IF_NO_CONSUMER: &str =
+    "If it is not a consumer's role, leave it, and list the consumers' own roles in consumer_roles";
 const UNCONFIGURE: &str = "remove it from inboxd's configuration, restart the service";
 const USE_NEWEST: &str = "Use the newest version of inboxd that has been used with this database.";
 
@@ -26,7 +30,13 @@ pub(super) fn defect_problem(defect: &Defect, inbox: &QualifiedName, inboxd: &Co
     let mut sentences = Vec::new();
     let statements = remedy_sql::cure(defect, inbox);
     if !statements.is_empty() {
-        sentences.push(sql_remedy(statements));
+        sentences.push(match guessed_login(defect) {
+            Some(role) => format!(
+                "If the role {role} belongs to a consumer, run `{}`.",
+                Sql::join(statements, "; ")
+            ),
+            None => sql_remedy(statements),
+        });
     }
     sentences.extend(advice(defect, inbox, inboxd));
 
@@ -34,6 +44,17 @@ pub(super) fn defect_problem(defect: &Defect, inbox: &QualifiedName, inboxd: &Co
         problem
     } else {
         problem.remedy(sentences.join(" "))
+    }
+}
+
+/// The role that the remedy would change, if inboxd only assumes that it is a consumer.
+fn guessed_login(defect: &Defect) -> Option<&Identifier> {
+    if let Defect::NoAccess(lost) = defect {
+        lost.last_member_of.is_some().then_some(&lost.role)
+    } else if let Defect::HarmfulSetting { guessed_login, .. } = defect {
+        guessed_login.as_ref()
+    } else {
+        None
     }
 }
 
@@ -110,7 +131,7 @@ fn severity_and_kind(defect: &Defect) -> (Status, Kind) {
         Defect::OtherOwner { .. } => (Failing, Kind::OtherOwner),
         Defect::NoAccess(_) => (Failing, Kind::Access),
         Defect::ClosedDatabase { .. } => (Failing, Kind::ClosedDatabase),
-        Defect::HarmfulSetting(_) => (Failing, Kind::Setting),
+        Defect::HarmfulSetting { .. } => (Failing, Kind::Setting),
     }
 }
 
@@ -217,12 +238,19 @@ fn consequence(defect: &Defect) -> String {
              which then fails or triggers the key's action, such as `on delete cascade`."
         }
         Defect::OtherOwner { .. } => "Inserts and maintenance runs can fail.",
-        Defect::NoAccess(_) => {
-            "Inserts fail. If the role belongs to a consumer that no longer exists, remove the \
-             role from the setting consumer_roles."
-        }
+        Defect::NoAccess(lost) => match &lost.last_member_of {
+            Some(group) => &format!(
+                "No member of the consumer role {group} works any more, not counting the inbox's \
+                 owner. The last member that worked was {}.",
+                lost.role
+            ),
+            None => {
+                "Inserts fail. If the role belongs to a consumer that no longer exists, remove \
+                 the role from the setting consumer_roles."
+            }
+        },
         Defect::ClosedDatabase { .. } => "Consumers cannot connect.",
-        Defect::HarmfulSetting(setting) => &format!(
+        Defect::HarmfulSetting { setting, .. } => &format!(
             "New sessions start with the setting {} = {}.",
             setting.name, setting.value
         ),
@@ -324,8 +352,12 @@ fn advice(defect: &Defect, inbox: &QualifiedName, inboxd: &Command) -> Option<St
             keys,
             "The rows of an inbox expire, so keep the data that you reference in another table",
         ),
-        Defect::NoAccess(missing) => advice_on_access(missing)?,
-        Defect::HarmfulSetting(_) => "Then make the consumers reconnect.".into(),
+        Defect::NoAccess(lost) if lost.last_member_of.is_some() => advice_on_last_member(lost),
+        Defect::NoAccess(lost) => advice_on_access(lost)?,
+        Defect::HarmfulSetting { guessed_login, .. } => match guessed_login {
+            Some(_) => format!("Then make that consumer reconnect. {IF_NO_CONSUMER}."),
+            None => "Then make the consumers reconnect.".into(),
+        },
         Defect::RenamedDayColumn(_)
         | Defect::Guard(_)
         | Defect::MissingChangeTrigger(_)
@@ -365,10 +397,10 @@ fn advice_on_citus(
     )
 }
 
-/// Returns advice for the consumer roles whose access cannot be restored by a `grant`, if any.
-fn advice_on_access(missing: &[(Identifier, MissingAccess)]) -> Option<String> {
+/// Returns advice for a consumer role whose access cannot be restored by a `grant`, if any.
+fn advice_on_access(LostAccess { role, missing, .. }: &LostAccess) -> Option<String> {
     let mut sentences = Vec::new();
-    for (role, access) in missing {
+    for access in missing {
         if let MissingAccess::Existence = access {
             sentences.push(format!(
                 "The role {role} was dropped or renamed. Restore the role."
@@ -384,6 +416,18 @@ fn advice_on_access(missing: &[(Identifier, MissingAccess)]) -> Option<String> {
         return None;
     }
     Some(sentences.join(" "))
+}
+
+/// Returns what follows the conditional statement. For a dropped role, there is no statement.
+fn advice_on_last_member(LostAccess { role, missing, .. }: &LostAccess) -> String {
+    let way_out = format!(
+        "{IF_NO_CONSUMER}. Alternatively, empty consumer_roles and set it again, so that inboxd \
+         forgets {role}."
+    );
+    if *missing != [MissingAccess::Existence] {
+        return way_out;
+    }
+    format!("The role {role} no longer exists. If it belongs to a consumer, restore it. {way_out}")
 }
 
 /// Returns the advice for objects that inboxd did not create. `noun` is their kind, such as
@@ -405,8 +449,8 @@ pub(super) fn accepted_duplicate_problem(inbox: &Inbox, inboxd: &Command) -> Pro
     let repair = inboxd.with("repair").with_inbox(name);
     let first_step = match inbox.guard {
         Some(_) => format!(
-            "Unless a pause protects a logical replication, run {repair}. If a repair has not \
-             helped, an index"
+            "Run {repair}, but not during a pause that protects a logical replication. If a repair \
+             has not helped, an index"
         ),
         None => "An index".into(),
     };

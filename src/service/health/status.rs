@@ -204,7 +204,8 @@ fn phase_of_repair(defect: &Defect) -> Option<Phase> {
     }
 }
 
-/// Reports a read-only database, unless a harmful setting is reported, which may be the cause.
+/// Reports a read-only session, unless a harmful setting is reported, which may be the cause. A
+/// login that is itself read-only counts too, because its setting hides that of the server.
 fn read_only_problem(observation: &Observation, known: &[Problem]) -> Option<Problem> {
     let has_harmful_setting = known
         .iter()
@@ -214,8 +215,11 @@ fn read_only_problem(observation: &Observation, known: &[Problem]) -> Option<Pro
     }
 
     let problem = Problem::failing(ProblemKind::Insert, "inserts fail")
-        .detail("The database is read-only.")
-        .remedy("Connect to the primary server, or reset default_transaction_read_only.");
+        .detail("Either the database or only inboxd's login is read-only.")
+        .remedy(
+            "If only that login is read-only, keep its setting, and use another login. Otherwise \
+             connect to the primary server, or reset default_transaction_read_only.",
+        );
     Some(problem)
 }
 

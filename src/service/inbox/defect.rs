@@ -87,7 +87,7 @@ pub(crate) enum Defect {
         functions: Vec<QualifiedName>,
     },
     #[error("a role has lost access that is required for inserts")]
-    NoAccess(Vec<(Identifier, MissingAccess)>),
+    NoAccess(LostAccess),
     #[error("the database does not accept connections")]
     ClosedDatabase {
         name: Identifier,
@@ -95,7 +95,11 @@ pub(crate) enum Defect {
         is_limit_zero: bool,
     },
     #[error("a role or database setting makes inserts fail")]
-    HarmfulSetting(SessionSetting),
+    HarmfulSetting {
+        setting: SessionSetting,
+        /// The role that has the setting, unless `consumer_roles` names it. It may be a person.
+        guessed_login: Option<Identifier>,
+    },
 }
 
 impl Defect {
@@ -137,7 +141,7 @@ impl Defect {
             | Self::OtherOwner { .. }
             | Self::NoAccess(_)
             | Self::ClosedDatabase { .. }
-            | Self::HarmfulSetting(_) => false,
+            | Self::HarmfulSetting { .. } => false,
         }
     }
 }
@@ -186,6 +190,15 @@ impl GuardDefect {
             Self::Renamed | Self::Privileges => false,
         }
     }
+}
+
+/// The access that one role lacks.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct LostAccess {
+    pub(crate) role: Identifier,
+    pub(crate) missing: Vec<MissingAccess>,
+    /// Set if `consumer_roles` names only this group of the role, which may then be a person.
+    pub(crate) last_member_of: Option<Identifier>,
 }
 
 /// A requirement for inserts that a role does not meet.

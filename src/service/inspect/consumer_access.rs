@@ -3,26 +3,53 @@
 //! Only the roles in `consumer_roles` and the owner are checked for missing access. Others may have
 //! lost their access on purpose.
 
-use std::{collections::BTreeMap, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
 
 use crate::service::{
     duration,
-    inbox::{Identifier, MissingAccess, Parent, RoleFacts, SessionSetting, StoredPolicy},
+    inbox::{
+        Defect, Identifier, LostAccess, MissingAccess, Parent, RoleFacts, SessionSetting,
+        StoredPolicy,
+    },
 };
 
 /// A shorter timeout can cancel a session's first insert, which has to compile the guard trigger.
 const MIN_TIMEOUT: Duration = Duration::from_millis(20);
 
-/// Maps each consumer role to a member that can log in, or else to the last member that could. A
-/// role that never had such a member is left out, so it is not reported as a defect.
+/// Returns the logins of a consumer role: its members that can log in and connect, except those
+/// that inherit from another such login. Without a role, it starts from all roles that may insert.
+///
+/// A member of the application's login is assumed to be a person or inboxd. It must neither raise
+/// an alarm nor hide the application's faults.
+fn logins_of<'a>(table: &'a Parent, group: Option<&Identifier>) -> Vec<&'a RoleFacts> {
+    let mut logins: Vec<_> = table
+        .roles
+        .iter()
+        .filter(|role| group.map_or(role.may_insert, |group| role.is_in(group)))
+        .filter(|role| role.can_log_in() && role.may_connect)
+        .collect();
+    let names: BTreeSet<_> = logins.iter().map(|role| &role.name).collect();
+    logins.retain(|role| !role.groups.iter().any(|group| names.contains(group)));
+    logins
+}
+
+/// Maps each consumer role to one of its logins, or else to the last one that it had. A role that
+/// never had one is left out, so it is not reported as a defect.
+///
+/// An older process must accept the choice, or the two would rewrite the stored policy in turn. So
+/// the choice ignores settings, and an entry stays until another login replaces it.
 pub(super) fn choose_logins(
     table: &Parent,
     stored: &StoredPolicy,
 ) -> BTreeMap<Identifier, Identifier> {
     let mut logins = BTreeMap::new();
     for group in &stored.policy.consumer_roles {
-        let working: Vec<_> = members(table, group)
-            .filter(|role| role.can_log_in() && role.may_connect)
+        let working: Vec<_> = logins_of(table, Some(group))
+            .into_iter()
+            .filter(|role| is_member(table, role, group))
             .map(|role| &role.name)
             .collect();
 
@@ -39,28 +66,33 @@ pub(super) fn choose_logins(
 }
 
 /// Lists the privileges and other access that the owner and the consumer roles lack for inserts.
-pub(super) fn missing(table: &Parent, stored: &StoredPolicy) -> Vec<(Identifier, MissingAccess)> {
-    let mut missing = Vec::new();
-    for access in missing_for_owner(table) {
-        missing.push((table.owner.name.clone(), access));
-    }
+pub(super) fn missing(table: &Parent, stored: &StoredPolicy) -> Vec<Defect> {
+    let groups = granted_roles(table, stored);
+    let mut defects = Vec::new();
+    let mut report = |role: &Identifier, missing: Vec<_>, last_member_of: Option<&Identifier>| {
+        if !missing.is_empty() {
+            defects.push(Defect::NoAccess(LostAccess {
+                role: role.clone(),
+                missing,
+                last_member_of: last_member_of.cloned(),
+            }));
+        }
+    };
 
-    for group in &granted_roles(table, stored) {
+    report(&table.owner.name, missing_for_owner(table), None);
+    for group in &groups {
         let Some(facts) = find_role(table, group) else {
-            missing.push((group.clone(), MissingAccess::Existence));
+            report(group, vec![MissingAccess::Existence], None);
             continue;
         };
-        for access in missing_for_group(table, facts) {
-            missing.push((group.clone(), access));
-        }
+        report(group, missing_for_group(table, facts), None);
 
         if let Some(login) = stored.logins.get(group) {
-            for access in missing_for_login(table, login, group) {
-                missing.push((login.clone(), access));
-            }
+            let guessed_for = (!groups.contains(login)).then_some(group);
+            report(login, missing_for_login(table, login, group), guessed_for);
         }
     }
-    missing
+    defects
 }
 
 fn missing_for_owner(table: &Parent) -> Vec<MissingAccess> {
@@ -114,6 +146,12 @@ fn missing_for_login(table: &Parent, login: &Identifier, group: &Identifier) -> 
     let Some(role) = find_role(table, login) else {
         return vec![MissingAccess::Existence];
     };
+    // An older version may have recorded a person who inherits from the owner. That entry stays,
+    // because the owner is never recorded in its place.
+    let logins = logins_of(table, Some(group));
+    if logins.iter().any(|other| role.groups.contains(&other.name)) {
+        return Vec::new();
+    }
 
     let mut missing = Vec::new();
     for obstacle in &role.login_obstacles {
@@ -128,39 +166,39 @@ fn missing_for_login(table: &Parent, login: &Identifier, group: &Identifier) -> 
     missing
 }
 
-/// The role and database settings that make consumers' inserts fail.
-pub(super) fn harmful_settings<'a>(
-    table: &'a Parent,
-    stored: &StoredPolicy,
-) -> Vec<&'a SessionSetting> {
+/// Finds the role and database settings that stop every login of a consumer role.
+pub(super) fn harmful_settings(table: &Parent, stored: &StoredPolicy) -> Vec<Defect> {
     let groups = granted_roles(table, stored);
-
-    let mut harmful = Vec::new();
-    for role in &table.roles {
-        if !is_consumer_login(role, &groups, table) {
-            continue;
-        }
-        for setting in &role.settings {
-            if fails_inserts(setting, role, table) {
-                harmful.push(setting);
-            }
-        }
+    let mut settings = Vec::new();
+    if groups.is_empty() {
+        settings.extend(settings_that_stop_all(table, None));
     }
-    harmful
+    for group in &groups {
+        settings.extend(settings_that_stop_all(table, Some(group)));
+    }
+
+    let defect = |setting: &SessionSetting| Defect::HarmfulSetting {
+        setting: setting.clone(),
+        guessed_login: setting.role.clone().filter(|role| !groups.contains(role)),
+    };
+    settings.into_iter().map(defect).collect()
 }
 
-/// Whether consumers can log in as this role and insert. `groups` has the consumer roles. Without
-/// any, every role that may insert counts as a consumer.
-fn is_consumer_login(role: &RoleFacts, groups: &[Identifier], table: &Parent) -> bool {
-    if !role.can_log_in() || !role.may_insert {
-        return false;
+/// Returns the harmful settings of the logins that may insert. Empty if one of them has none.
+fn settings_that_stop_all<'a>(
+    table: &'a Parent,
+    group: Option<&Identifier>,
+) -> Vec<&'a SessionSetting> {
+    let mut harmful = Vec::new();
+    for login in logins_of(table, group).iter().filter(|it| it.may_insert) {
+        let is_harmful = |setting: &&SessionSetting| fails_inserts(setting, login, table);
+        let of_login: Vec<_> = login.settings.iter().filter(is_harmful).collect();
+        if of_login.is_empty() {
+            return Vec::new();
+        }
+        harmful.extend(of_login);
     }
-    if groups.is_empty() {
-        // The owner is left out, because inboxd overrides the settings of its own sessions.
-        role.name != table.owner.name
-    } else {
-        groups.iter().any(|group| role.is_in(group))
-    }
+    harmful
 }
 
 /// Whether this setting makes the role's inserts fail.
@@ -204,12 +242,15 @@ fn granted_roles(table: &Parent, stored: &StoredPolicy) -> Vec<Identifier> {
     groups
 }
 
-/// Returns a group role and its members. The table's owner is left out, because it may be a member
-/// only to administer the group.
 fn members<'a>(table: &'a Parent, group: &Identifier) -> impl Iterator<Item = &'a RoleFacts> {
-    table.roles.iter().filter(move |role| {
-        role.name == *group || (role.is_in(group) && role.name != table.owner.name)
-    })
+    let roles = table.roles.iter();
+    roles.filter(move |role| is_member(table, role, group))
+}
+
+/// Whether the role is the group or one of its members. The table's owner does not count as a
+/// member, because it may be one only to administer the group.
+fn is_member(table: &Parent, role: &RoleFacts, group: &Identifier) -> bool {
+    role.name == *group || (role.is_in(group) && role.name != table.owner.name)
 }
 
 fn find_role<'a>(table: &'a Parent, name: &Identifier) -> Option<&'a RoleFacts> {
@@ -227,7 +268,13 @@ mod tests {
     };
 
     fn missing_access(facts: &Facts) -> Vec<(Identifier, MissingAccess)> {
-        missing(&facts.table, &facts.inbox().stored)
+        let mut all = Vec::new();
+        for defect in facts.defects() {
+            if let Defect::NoAccess(LostAccess { role, missing, .. }) = defect {
+                all.extend(missing.into_iter().map(|access| (role.clone(), access)));
+            }
+        }
+        all
     }
 
     /// Adds the insert policy `tenants`, as with `create policy … as {kind} with check ({check})`.
@@ -241,30 +288,40 @@ mod tests {
         role.insert_policies.push(policy);
     }
 
-    /// Adds a role like `billing` that is listed before it.
-    fn add_member(facts: &mut Facts, name: &str) {
-        let member = RoleFacts {
+    /// Adds a login that may insert and inherits from `groups`. It is listed before the others.
+    fn add_login<'a>(facts: &'a mut Facts, name: &str, groups: &[&str]) -> &'a mut RoleFacts {
+        let login = RoleFacts {
             name: id(name),
-            ..facts.role("billing").clone()
+            groups: groups.iter().map(|group| id(group)).collect(),
+            ..Facts::guarded().role("billing").clone()
         };
-        facts.table.roles.insert(0, member);
+        facts.table.roles.insert(0, login);
+        facts.role(name)
     }
 
-    fn forbid_login(facts: &mut Facts) {
-        facts.role("billing").login_obstacles = vec![LoginObstacle::NoLogin];
+    fn forbid_login(role: &mut RoleFacts) {
+        role.login_obstacles = vec![LoginObstacle::NoLogin];
     }
 
-    fn add_setting(facts: &mut Facts, role: &str, name: &str, value: &str) {
-        facts.role(role).settings.push(SessionSetting {
+    fn add_setting(role: &mut RoleFacts, name: &str, value: &str) {
+        role.settings.push(SessionSetting {
             name: id(name),
             value: value.into(),
-            role: Some(id(role)),
+            role: Some(role.name.clone()),
             database: None,
         });
     }
 
-    fn has_harmful_setting(facts: &Facts) -> bool {
-        !harmful_settings(&facts.table, &facts.inbox().stored).is_empty()
+    fn read_only(role: &mut RoleFacts) {
+        add_setting(role, "default_transaction_read_only", "on");
+    }
+
+    /// The roles whose settings are reported.
+    fn blamed(facts: &Facts) -> String {
+        brief(facts.defects().into_iter().flat_map(|defect| match defect {
+            Defect::HarmfulSetting { setting, .. } => setting.role,
+            other => panic!("{other}"),
+        }))
     }
 
     #[test]
@@ -290,10 +347,21 @@ mod tests {
 
             facts.table.roles.retain(|role| role.name != id("billing"))
                 => [(id("billing"), Existence)];
-            forbid_login(&mut facts) => [(id("billing"), Login(LoginObstacle::NoLogin))];
+            forbid_login(facts.role("billing")) => [(id("billing"), Login(LoginObstacle::NoLogin))];
             facts.role("billing").may_connect = false => [(id("billing"), Connect(id("shop")))];
             facts.role("billing").groups.clear()
                 => [(id("billing"), Membership(id("consumers"), Inheritance::On))];
+        }
+    }
+
+    #[test]
+    fn a_recorded_member_is_not_missed_if_it_inherits_from_a_working_login() {
+        cases! {
+            given facts = Facts::guarded().with(|facts| forbid_login(facts.role("billing")));
+            check { facts.role("owner").groups.push(id("consumers")); facts.defects().len() };
+
+            unchanged() => 1;
+            facts.role("billing").groups.push(id("owner")) => 0;
         }
     }
 
@@ -328,18 +396,21 @@ mod tests {
 
     #[test]
     fn a_group_keeps_its_login_until_another_member_takes_over() {
+        let with_mail = Facts::guarded().with(|facts| _ = add_login(facts, "mail", &["consumers"]));
         cases! {
-            given facts = Facts::guarded();
+            given facts = with_mail.clone();
             check brief(facts.inbox().stored.logins.values());
 
-            add_member(&mut facts, "mail") => "billing";
-            forbid_login(&mut facts) => "billing";
-            { add_member(&mut facts, "mail"); forbid_login(&mut facts) } => "mail";
-            { add_member(&mut facts, "mail"); facts.role("billing").may_connect = false } => "mail";
-            facts.change_policy(|stored| stored.logins.clear()) => "billing";
+            unchanged() => "billing";
+            read_only(facts.role("billing")) => "billing";
+            forbid_login(facts.role("billing")) => "mail";
+            facts.role("billing").may_connect = false => "mail";
+            facts.role("billing").groups.push(id("mail")) => "mail";
+            facts.table.roles.iter_mut().for_each(forbid_login) => "billing";
+            facts.change_policy(|stored| stored.logins.clear()) => "mail";
             {
                 facts.change_policy(|stored| stored.logins.clear());
-                forbid_login(&mut facts);
+                facts.table.roles.iter_mut().for_each(forbid_login);
             } => "";
         }
     }
@@ -361,42 +432,51 @@ mod tests {
             ("row_security", "off", false),
             ("work_mem", "1", false),
         ] {
-            let facts =
-                Facts::guarded().with(|facts| add_setting(facts, "billing", setting, value));
-            assert_eq!(
-                has_harmful_setting(&facts),
-                is_harmful,
-                "{setting} = {value}"
-            );
+            let mut facts = Facts::guarded();
+            add_setting(facts.role("billing"), setting, value);
+            let is_reported = blamed(&facts) == "billing";
+            assert_eq!(is_reported, is_harmful, "{setting} = {value}");
+        }
+        cases! {
+            given facts = Facts::guarded();
+            check { facts.role("billing").is_under_row_security = true; blamed(&facts) };
+
+            add_setting(facts.role("billing"), "row_security", "off") => "billing";
+            add_setting(facts.role("billing"), "row_security", "on") => "";
         }
     }
 
     #[test]
-    fn only_the_settings_of_consumers_count() {
-        let read_only = |facts: &mut Facts, role| {
-            add_setting(facts, role, "default_transaction_read_only", "on");
-        };
-        let name_no_roles = |facts: &mut Facts| {
-            facts.change_policy(|stored| stored.policy.consumer_roles.clear());
-        };
+    fn a_group_fails_only_if_none_of_its_logins_works() {
+        let time_out = |role: &mut _| add_setting(role, "statement_timeout", "5");
         cases! {
-            given facts = Facts::guarded();
-            check has_harmful_setting(&facts);
+            given facts = Facts::guarded().with(|facts| read_only(facts.role("billing")));
+            check blamed(&facts);
 
-            read_only(&mut facts, "owner") => false;
-            read_only(&mut facts, "consumers") => false;
-            { read_only(&mut facts, "billing"); facts.role("billing").may_insert = false } => false;
-            { read_only(&mut facts, "billing"); facts.role("billing").groups.clear() } => false;
-            { read_only(&mut facts, "billing"); name_no_roles(&mut facts) } => true;
-            { read_only(&mut facts, "owner"); name_no_roles(&mut facts) } => false;
-            {
-                add_setting(&mut facts, "billing", "row_security", "off");
-                facts.role("billing").is_under_row_security = true;
-            } => true;
-            {
-                add_setting(&mut facts, "billing", "row_security", "on");
-                facts.role("billing").is_under_row_security = true;
-            } => false;
+            unchanged() => "billing";
+            add_login(&mut facts, "mail", &["consumers"]) => "";
+            facts.role("owner").groups.push(id("consumers")) => "";
+            facts.role("billing").may_insert = false => "";
+            time_out(add_login(&mut facts, "mail", &["consumers"])) => "mail, billing";
+            forbid_login(add_login(&mut facts, "mail", &["consumers"])) => "billing";
+            add_login(&mut facts, "mail", &["consumers"]).may_insert = false => "billing";
+            facts.role("owner").groups = vec![id("billing"), id("consumers")] => "billing";
+            add_login(&mut facts, "stranger", &[]) => "billing";
+        }
+    }
+
+    #[test]
+    fn each_listed_login_is_checked_and_its_members_are_not() {
+        let mut listed = Facts::guarded();
+        listed.change_policy(|it| it.policy.consumer_roles = vec![id("billing"), id("owner")]);
+        add_login(&mut listed, "person", &["owner"]);
+        cases! {
+            given facts = listed.clone();
+            check blamed(&facts);
+
+            read_only(facts.role("person")) => "";
+            read_only(facts.role("billing")) => "billing";
+            read_only(facts.role("owner")) => "owner";
         }
     }
 }

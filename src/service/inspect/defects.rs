@@ -329,12 +329,7 @@ fn incoming_foreign_keys(table: &Parent) -> Option<Defect> {
 
 /// Lists the defects of the roles and of the database, as opposed to those of the table.
 fn access_defects(table: &Parent, stored: &StoredPolicy) -> Vec<Defect> {
-    let mut defects = Vec::new();
-
-    let missing = consumer_access::missing(table, stored);
-    if !missing.is_empty() {
-        defects.push(Defect::NoAccess(missing));
-    }
+    let mut defects = consumer_access::missing(table, stored);
     if table.is_database_closed || table.is_connection_limit_zero {
         defects.push(Defect::ClosedDatabase {
             name: table.database.clone(),
@@ -342,10 +337,7 @@ fn access_defects(table: &Parent, stored: &StoredPolicy) -> Vec<Defect> {
             is_limit_zero: table.is_connection_limit_zero,
         });
     }
-
-    for setting in consumer_access::harmful_settings(table, stored) {
-        defects.push(Defect::HarmfulSetting(setting.clone()));
-    }
+    defects.extend(consumer_access::harmful_settings(table, stored));
     defects
 }
 
@@ -414,7 +406,7 @@ mod tests {
     use super::{Defect::*, *};
     use crate::service::{
         fixtures::*,
-        inbox::{Citus, GuardDefect, Index, MissingAccess, ReplicaIdentity},
+        inbox::{Citus, GuardDefect, Index, LostAccess, MissingAccess, ReplicaIdentity},
     };
 
     fn partitions(numbers: &[u32]) -> Vec<QualifiedName> {
@@ -628,11 +620,18 @@ mod tests {
             relations,
             functions,
         };
+        let lacks = |role, access| {
+            NoAccess(LostAccess {
+                role: id(role),
+                missing: vec![access],
+                last_member_of: None,
+            })
+        };
         cases! {
             given facts = Facts::guarded().with(|facts| facts.role("consumers").may_insert = false);
             check facts.defects();
 
-            unchanged() => [NoAccess(vec![(id("consumers"), MissingAccess::Insert)])];
+            unchanged() => [lacks("consumers", MissingAccess::Insert)];
             facts.partition(20).owner = id("admin")
                 => [owned_by_another(partitions(&[20]), Vec::new())];
             facts.function("guard").owner = id("admin")
@@ -643,7 +642,7 @@ mod tests {
                 facts.table.owner_lacks_rights = true;
             } => [
                 owned_by_another(vec![ours("latest")], Vec::new()),
-                NoAccess(vec![(id("owner"), MissingAccess::OwnersPrivileges)]),
+                lacks("owner", MissingAccess::OwnersPrivileges),
             ];
         }
     }

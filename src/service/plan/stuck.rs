@@ -29,7 +29,8 @@ pub(crate) enum RemovalAttempt {
 ///    The wait for the next run therefore never counts.
 /// 3. A hold, a pause, an undo or a restart of the removal delay ends the period.
 /// 4. A run that postpones the removal for a standby does not find out whether it would fail, so it
-///    leaves the period as it is. A foreign key shows without an attempt, and extends the period.
+///    leaves the period as it is. The exception is a partition that a foreign key references: the
+///    run sees that obstacle without trying, and extends the period.
 pub(crate) fn stuck_after_run(
     partition: &Partition,
     inbox: &Inbox,

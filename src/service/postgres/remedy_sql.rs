@@ -41,9 +41,10 @@ pub(crate) fn cure(defect: &Defect, inbox: &QualifiedName) -> Vec<Sql> {
             relations,
             functions,
         } => restore_owner(owner, relations, functions),
-        Defect::NoAccess(missing) => missing
+        Defect::NoAccess(lost) => lost
+            .missing
             .iter()
-            .filter_map(|(role, access)| grant_missing_access(role, access, inbox))
+            .filter_map(|access| grant_missing_access(&lost.role, access, inbox))
             .collect(),
         Defect::ClosedDatabase {
             name,
@@ -58,9 +59,7 @@ pub(crate) fn cure(defect: &Defect, inbox: &QualifiedName) -> Vec<Sql> {
             ];
             statements.into_iter().flatten().collect()
         }
-        Defect::HarmfulSetting(setting) => {
-            vec![reset_setting(setting)]
-        }
+        Defect::HarmfulSetting { setting, .. } => vec![reset_setting(setting)],
         // A run repairs the other defects, or their remedy needs a decision by the operator.
         _ => Vec::new(),
     }

@@ -76,6 +76,7 @@ async fn commands_share_one_backoff_and_the_status_advises_a_reindex() {
     assert_eq!(count_events(&scenario, "count").await, 0);
 
     let remedy = problems[0]["remedy"].as_str().unwrap();
+    assert!(remedy.contains("not during a pause that"), "{remedy}");
     let reindex = remedy.split('`').find(|part| part.starts_with("reindex"));
     scenario.app.execute(reindex.expect(remedy)).await;
     assert_eq!(scenario.run().await.steps(), ["count_doubled inbox"]);

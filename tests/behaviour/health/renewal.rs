@@ -186,8 +186,12 @@ async fn a_database_that_is_read_only_for_a_while_is_named_and_turns_healthy_aga
     let elsewhere = Database::on_port(site.first.server.port, "template1");
 
     elsewhere.execute(READ_ONLY).await;
+    // The health check still has its old connection, which accepts writes.
+    let status = service.wait_for_status("failing").await;
+    assert_eq!(status["problems"][0]["kind"], "setting", "{status}");
     step_between_checks(&site.first, &service, ELEVEN_MINUTES).await;
-    site.assert_only_runs_fail(&service, "read-only").await;
+    site.after_checks(&service).await;
+    assert_eq!(service.send("GET", "/healthz").await.status(), 503);
 
     elsewhere.execute("alter database postgres reset all").await;
     step_between_checks(&site.first, &service, ELEVEN_MINUTES).await;

@@ -241,15 +241,11 @@ async fn a_server_that_is_read_only_or_stopped_is_failing_and_the_last_state_sta
     let views = Views::on(&server).await;
     let database = &views.database;
 
-    let name = database.name();
-    database
-        .execute(&format!(
-            "alter database {name} set default_transaction_read_only = on"
-        ))
-        .await;
-    let disconnect =
-        "select pg_terminate_backend(pid) from pg_stat_activity where application_name = 'inboxd'";
-    database.execute(disconnect).await;
+    let configure = async |change: &str| {
+        let script = format!("alter system {change}; select pg_reload_conf()");
+        database.psql(&script).await.unwrap();
+    };
+    configure("set default_transaction_read_only = on").await;
     let problem = views.agree("failing", Some("inbox: inserts fail")).await;
     assert!(
         problem["detail"].as_str().unwrap().contains("read-only"),
@@ -270,11 +266,7 @@ async fn a_server_that_is_read_only_or_stopped_is_failing_and_the_last_state_sta
     assert!(ready.status().is_success());
 
     server.resume();
-    let reset = format!(
-        "begin read write; alter database {name} reset default_transaction_read_only; commit"
-    );
-    database.execute(&reset).await;
-    database.execute(disconnect).await;
+    configure("reset default_transaction_read_only").await;
     views.agree("healthy", None).await;
 }
 

@@ -247,12 +247,13 @@ async fn odd_settings_of_the_role_change_nothing() {
             .execute(&format!("alter role app set {setting}"))
             .await;
     }
-    assert_eq!(
-        scenario.ok(&["init", "--json"]).await.done("create").len(),
-        7
-    );
+    // The timeout would be a problem if `app` were the only login that may insert.
+    scenario.admin.execute("create role worker login").await;
+    let init = ["init", "--json", "--consumer-roles=worker"];
+    assert_eq!(scenario.ok(&init).await.done("create").len(), 7);
     assert_eq!(scenario.run().await.steps(), [""; 0]);
-    assert_eq!(attempt(&scenario.admin, &insert(1)).await, Ok(1));
+    let worker = scenario.admin.as_role("worker");
+    assert_eq!(attempt(&worker, &insert(1)).await, Ok(1));
 }
 
 #[tokio::test]

@@ -198,7 +198,7 @@ impl Pause {
     /// Whether a message may be dead-lettered outside a pause. If so, the dead letter is counted.
     ///
     /// If a service that the handler calls fails for some messages before it fails for all, those
-    /// messages become suspect by rule 1, although they are good. Suspects rarely count towards a
+    /// messages become suspect by rule 1, although they are good. Suspects usually do not start a
     /// pause, so unless new messages fail too, only this limit keeps them from being dead-lettered.
     pub(crate) fn permit_dead_letter(&mut self, now: Instant) -> bool {
         let Some(threshold) = self.threshold else {

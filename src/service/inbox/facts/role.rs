@@ -17,7 +17,7 @@ pub(crate) struct RoleFacts {
     pub(crate) closed_sequences: Vec<QualifiedName>,
     pub(crate) is_under_row_security: bool,
     pub(crate) insert_policies: Vec<InsertPolicy>,
-    /// The roles named in the inbox's stored policy whose privileges this role inherits.
+    /// The other roles whose privileges this role inherits, directly or not. A superuser has none.
     pub(crate) groups: Vec<Identifier>,
     pub(crate) settings: Vec<SessionSetting>,
 }
