@@ -91,8 +91,8 @@ fn detached_partitions_problem(
     let problem = Problem::failing(ProblemKind::DetachedPartition, summary).detail(effect);
     let problem = due.with_cause_and_remedy(Phase::Provide, problem);
 
-    // A specific remedy replaces the general one. A pause has to end first, because the remedy's
-    // statements could stop a replication, and no run would attach the partition.
+    // A specific remedy replaces the general one, except during a pause. Its statements could then
+    // stop a replication, and the partition would stay detached until a maintenance run.
     match remedy_for_detached(inbox, detached, due, inboxd) {
         Some(remedy) if observation.pause.is_none() => Some(problem.remedy(remedy)),
         Some(_) | None => Some(problem),

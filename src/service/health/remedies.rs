@@ -17,8 +17,6 @@ use crate::service::{
 };
 
 const IN_CONSUMER: &str = "Any logic that you still need belongs in the consumer";
-const IF_NO_CONSUMER: &str =
-    "If it is not a consumer's role, leave it, and list the consumers' own roles in consumer_roles";
 const UNCONFIGURE: &str = "remove it from inboxd's configuration, restart the service";
 const USE_NEWEST: &str = "Use the newest version of inboxd that has been used with this database.";
 
@@ -27,16 +25,14 @@ pub(super) fn defect_problem(defect: &Defect, inbox: &QualifiedName, inboxd: &Co
     let (severity, kind) = severity_and_kind(defect);
     let problem = Problem::new(kind, severity, defect).detail(consequence(defect));
 
-    let mut sentences = Vec::new();
     let statements = remedy_sql::cure(defect, inbox);
+    if let Some(remedy) = remedy_for_guessed_login(defect, &statements) {
+        return problem.remedy(remedy);
+    }
+
+    let mut sentences = Vec::new();
     if !statements.is_empty() {
-        sentences.push(match guessed_login(defect) {
-            Some(role) => format!(
-                "If the role {role} belongs to a consumer, run `{}`.",
-                Sql::join(statements, "; ")
-            ),
-            None => sql_remedy(statements),
-        });
+        sentences.push(sql_remedy(statements));
     }
     sentences.extend(advice(defect, inbox, inboxd));
 
@@ -47,15 +43,31 @@ pub(super) fn defect_problem(defect: &Defect, inbox: &QualifiedName, inboxd: &Co
     }
 }
 
-/// The role that the remedy would change, if inboxd only assumes that it is a consumer.
-fn guessed_login(defect: &Defect) -> Option<&Identifier> {
-    if let Defect::NoAccess(lost) = defect {
-        lost.last_member_of.is_some().then_some(&lost.role)
+/// Returns a conditional remedy if the defect concerns a login that `consumer_roles` does not list.
+/// That login may be a person, who was restricted on purpose.
+fn remedy_for_guessed_login(defect: &Defect, statements: &[Sql]) -> Option<String> {
+    let (role, or_forget) = if let Defect::NoAccess(lost) = defect
+        && lost.last_member_of.is_some()
+    {
+        let or_forget = ", or empty it and set it again, so that inboxd forgets this member";
+        (&lost.role, or_forget)
     } else if let Defect::HarmfulSetting { guessed_login, .. } = defect {
-        guessed_login.as_ref()
+        (guessed_login.as_ref()?, "")
     } else {
-        None
-    }
+        return None;
+    };
+
+    let cure = match statements {
+        [] => "restore it, because it was dropped or renamed".into(),
+        _ => format!(
+            "run `{}`, and make that consumer reconnect",
+            Sql::join(statements.to_vec(), "; ")
+        ),
+    };
+    Some(format!(
+        "If the role {role} belongs to a consumer, {cure}. Otherwise set consumer_roles to the \
+         consumers' own roles{or_forget}."
+    ))
 }
 
 /// Like [`defect_problem`]. If the remedy is to adopt the table again, it states the former policy.
@@ -241,7 +253,7 @@ fn consequence(defect: &Defect) -> String {
         Defect::NoAccess(lost) => match &lost.last_member_of {
             Some(group) => &format!(
                 "No member of the consumer role {group} works any more, not counting the inbox's \
-                 owner. The last member that worked was {}.",
+                 owner and its members. The last member that worked was {}.",
                 lost.role
             ),
             None => {
@@ -352,12 +364,8 @@ fn advice(defect: &Defect, inbox: &QualifiedName, inboxd: &Command) -> Option<St
             keys,
             "The rows of an inbox expire, so keep the data that you reference in another table",
         ),
-        Defect::NoAccess(lost) if lost.last_member_of.is_some() => advice_on_last_member(lost),
         Defect::NoAccess(lost) => advice_on_access(lost)?,
-        Defect::HarmfulSetting { guessed_login, .. } => match guessed_login {
-            Some(_) => format!("Then make that consumer reconnect. {IF_NO_CONSUMER}."),
-            None => "Then make the consumers reconnect.".into(),
-        },
+        Defect::HarmfulSetting { .. } => "Then make the consumers reconnect.".into(),
         Defect::RenamedDayColumn(_)
         | Defect::Guard(_)
         | Defect::MissingChangeTrigger(_)
@@ -416,18 +424,6 @@ fn advice_on_access(LostAccess { role, missing, .. }: &LostAccess) -> Option<Str
         return None;
     }
     Some(sentences.join(" "))
-}
-
-/// Returns what follows the conditional statement. For a dropped role, there is no statement.
-fn advice_on_last_member(LostAccess { role, missing, .. }: &LostAccess) -> String {
-    let way_out = format!(
-        "{IF_NO_CONSUMER}. Alternatively, empty consumer_roles and set it again, so that inboxd \
-         forgets {role}."
-    );
-    if *missing != [MissingAccess::Existence] {
-        return way_out;
-    }
-    format!("The role {role} no longer exists. If it belongs to a consumer, restore it. {way_out}")
 }
 
 /// Returns the advice for objects that inboxd did not create. `noun` is their kind, such as

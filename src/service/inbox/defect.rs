@@ -197,7 +197,7 @@ impl GuardDefect {
 pub(crate) struct LostAccess {
     pub(crate) role: Identifier,
     pub(crate) missing: Vec<MissingAccess>,
-    /// Set if `consumer_roles` names only this group of the role, which may then be a person.
+    /// The group for which inboxd has remembered `role`, unless `consumer_roles` lists `role` too.
     pub(crate) last_member_of: Option<Identifier>,
 }
 

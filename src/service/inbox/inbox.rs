@@ -581,11 +581,15 @@ mod tests {
     #[test]
     fn only_a_change_of_a_safeguard_is_dated() {
         cases! {
-            given inbox = Facts::guarded().inbox();
-            check inbox.stored.changed_at;
+            given settings = Settings::default();
+            check {
+                let mut inbox = Facts::guarded().inbox();
+                inbox.change_policy(&settings, at(22, 12));
+                inbox.stored.changed_at
+            };
 
-            retain_for(&mut inbox, 3) => None;
-            retain_for(&mut inbox, 4) => Some(at(22, 12));
+            settings.ahead = Some(9) => None;
+            settings.retention = Some(4 * DAY) => Some(at(22, 12));
         }
     }
 

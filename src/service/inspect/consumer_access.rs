@@ -146,8 +146,8 @@ fn missing_for_login(table: &Parent, login: &Identifier, group: &Identifier) -> 
     let Some(role) = find_role(table, login) else {
         return vec![MissingAccess::Existence];
     };
-    // An older version may have recorded a person who inherits from the owner. That entry stays,
-    // because the owner is never recorded in its place.
+    // A person who inherits from the owner may have been recorded, by an older version or while the
+    // owner could not log in. That entry stays, because the owner is never recorded in its place.
     let logins = logins_of(table, Some(group));
     if logins.iter().any(|other| role.groups.contains(&other.name)) {
         return Vec::new();
@@ -351,17 +351,13 @@ mod tests {
             facts.role("billing").may_connect = false => [(id("billing"), Connect(id("shop")))];
             facts.role("billing").groups.clear()
                 => [(id("billing"), Membership(id("consumers"), Inheritance::On))];
-        }
-    }
 
-    #[test]
-    fn a_recorded_member_is_not_missed_if_it_inherits_from_a_working_login() {
-        cases! {
-            given facts = Facts::guarded().with(|facts| forbid_login(facts.role("billing")));
-            check { facts.role("owner").groups.push(id("consumers")); facts.defects().len() };
-
-            unchanged() => 1;
-            facts.role("billing").groups.push(id("owner")) => 0;
+            // The recorded member is no consumer, because it inherits from a working login.
+            {
+                facts.role("owner").groups.push(id("consumers"));
+                facts.role("billing").groups.push(id("owner"));
+                forbid_login(facts.role("billing"));
+            } => [];
         }
     }
 

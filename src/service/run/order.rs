@@ -1,6 +1,6 @@
 //! Decides in which order a run takes the due steps of its inboxes.
 //!
-//! Once a failed wait for a lock has blocked consumers, a run skips every step that could block
+//! Once a failed wait for a lock has blocked consumers, a run skips most steps that could block
 //! them again, even for another inbox: see rule 8 in `rules.rs`. The inbox whose wait has failed
 //! therefore goes last in the next run. Otherwise the others might never be maintained.
 

@@ -174,10 +174,11 @@ async fn the_setting_of_a_member_is_to_be_reset_only_if_that_member_is_a_consume
 
 #[tokio::test]
 async fn the_last_member_of_a_group_is_to_be_restored_only_if_it_is_a_consumer() {
-    let scenario = inbox_after(&format!("{TEAM}; create role mail login"), "team").await;
+    let roles = format!("{TEAM}; create role mail login in role team");
+    let scenario = inbox_after(&roles, "team").await;
     for harm in [
+        "revoke team from billing, mail",
         "alter role billing nologin",
-        "grant team to mail; revoke team from billing, mail",
     ] {
         scenario.admin.execute(harm).await;
         let text = assert_fails(&scenario, "billing", "app", "access").await;
@@ -196,7 +197,7 @@ async fn inboxd_forgets_a_dropped_member_if_the_consumer_roles_are_emptied_and_s
     scenario.admin.execute("drop role billing").await;
     let text = assert_fails(&scenario, "billing", "app", "access").await;
     assert!(text.starts_with("No member of the consumer role team works"));
-    let condition = "no longer exists. If it belongs to a consumer, restore it. If it is not";
+    let condition = "\nIf the role billing belongs to a consumer, restore it";
     assert!(text.contains(condition), "{text}");
 
     let page = docs::section("troubleshooting.md", "Inserts fail or wait");

@@ -190,7 +190,8 @@ async fn a_database_that_is_read_only_for_a_while_is_named_and_turns_healthy_aga
     let status = service.wait_for_status("failing").await;
     assert_eq!(status["problems"][0]["kind"], "setting", "{status}");
     step_between_checks(&site.first, &service, ELEVEN_MINUTES).await;
-    site.after_checks(&service).await;
+    let status = site.after_checks(&service).await;
+    assert_eq!(status["problems"][0]["kind"], "setting", "{status}");
     assert_eq!(service.send("GET", "/healthz").await.status(), 503);
 
     elsewhere.execute("alter database postgres reset all").await;

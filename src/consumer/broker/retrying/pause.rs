@@ -197,8 +197,8 @@ impl Pause {
 
     /// Whether a message may be dead-lettered outside a pause. If so, the dead letter is counted.
     ///
-    /// If a service that the handler calls fails for some messages before it fails for all, those
-    /// messages become suspect by rule 1, although they are good. Suspects usually do not start a
+    /// The handler may depend on a service that fails for some messages before it fails for all.
+    /// Rule 1 then makes those messages suspect, although they are good. Suspects usually start no
     /// pause, so unless new messages fail too, only this limit keeps them from being dead-lettered.
     pub(crate) fn permit_dead_letter(&mut self, now: Instant) -> bool {
         let Some(threshold) = self.threshold else {
