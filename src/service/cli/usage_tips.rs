@@ -50,7 +50,7 @@ const GUESSES: &[(&[&str], &str)] = &[
          `inboxd policy` shows the settings that are stored in the database",
     ),
     (
-        &["schedule", "cron", "runs", "--schedule", "--cron"],
+        &["schedule", "cron", "--schedule", "--cron"],
         "set the schedule with INBOXD_SCHEDULE__CRON='0 */6 * * *', and restart the service. \
          `inboxd status` shows the last run, and the web UI also shows the next one",
     ),
@@ -89,7 +89,14 @@ const GUESSES: &[(&[&str], &str)] = &[
         &["maintain", "maintenance"],
         "to start a maintenance run, use `inboxd run`",
     ),
-    (&["log", "logs"], "to list events, run `inboxd history`"),
+    (
+        &["log", "logs", "runs"],
+        "to list what maintenance runs have changed, and other events, run `inboxd history`",
+    ),
+    (
+        &["--id-type", "--key-type", "--text-ids"],
+        "`inboxd init` creates a uuid column. For other ids, see \"Text ids\" in docs/consumers.md",
+    ),
     (
         &["forget"],
         "to forget a message, run `inboxd message KEY --forget --reason TEXT`",

@@ -30,6 +30,8 @@ async fn a_guessed_command_line_is_answered_with_the_right_form() {
         ("config", "`inboxd plan`"),
         ("run --dry-run", "`inboxd plan`"),
         ("serve --cron x", "INBOXD_SCHEDULE__CRON="),
+        ("runs", "`inboxd history`"),
+        ("init --id-type text", "\"Text ids\" in docs/consumers.md"),
         ("statsu", "'status'"),
     ] {
         let arguments = Vec::from_iter(line.split(' '));
