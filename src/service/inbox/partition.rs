@@ -137,3 +137,18 @@ impl PartitionRow {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::service::fixtures::{day, ours};
+
+    #[test]
+    fn only_a_gone_partition_with_a_placeholder_name_is_unrecorded() {
+        let range = day(20).into();
+        let starred = ours("2026_12_20").with_suffix("*");
+        assert!(Partition::gone(starred.clone(), range).is_unrecorded());
+        assert!(!Partition::gone(ours("2026_12_20"), range).is_unrecorded());
+        assert!(!Partition::new(starred, range).is_unrecorded());
+    }
+}

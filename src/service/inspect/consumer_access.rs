@@ -39,8 +39,9 @@ fn logins_of<'a>(table: &'a Parent, group: Option<&Identifier>) -> Vec<&'a RoleF
 /// Maps each consumer role to one of its logins, or else to the last one that it had. A role that
 /// never had one is left out, so it is not reported as a defect.
 ///
-/// An older process must accept the choice, or the two would rewrite the stored policy in turn. So
-/// the choice ignores settings, and an entry stays until another login replaces it.
+/// The result is stored in the policy. During an upgrade, an older version of inboxd may still be
+/// running, and if it chose another login, each version would keep overwriting the other's choice.
+/// So, as in older versions, settings are ignored, and an entry stays until a login replaces it.
 pub(super) fn choose_logins(
     table: &Parent,
     stored: &StoredPolicy,

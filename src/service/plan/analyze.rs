@@ -44,6 +44,7 @@ mod tests {
             unchanged() => "";
             facts.partition(22).has_outgrown_statistics = true => "analyze 22";
             facts.partition(21).has_outgrown_statistics = true => "";
+            facts.partition(23).has_outgrown_statistics = true => "";
         }
     }
 }

@@ -204,7 +204,11 @@ async fn a_refused_dead_letter_is_reported_among_flowing_messages_until_it_is_re
     let consumer = consumer(&database.pool).with_shutdown_timeout(Duration::from_secs(1));
     let health = consumer.health();
     let watch = async {
-        paused(&health, "could not move message \"large\"").await;
+        let cause = "could not move message \"large\"";
+        paused(&health, cause).await;
+        let done: i64 = database.value("select count(*) from work").await;
+        worked(&database, done as usize + 10).await;
+        paused(&health, cause).await;
         revoked.cancel();
         working(&health).await;
     };
