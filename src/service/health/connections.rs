@@ -119,7 +119,10 @@ fn remedy_for(error: &Error) -> &'static str {
             "Correct the database name in the URL, or remove the database from inboxd's \
              configuration."
         }
-        ErrorKind::NoFreeConnection => "End idle sessions, or raise the connection limit.",
+        ErrorKind::NoFreeConnection => {
+            "End idle sessions. Unless the connection limit is meant to keep consumers off this \
+             server, you can raise it instead."
+        }
         ErrorKind::BeingRestored => {
             "Stop the consumers until the restore has finished. A restore creates the unique \
              indexes and the guard trigger last, so until then messages can be processed twice."

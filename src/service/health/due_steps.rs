@@ -7,7 +7,7 @@ use super::{Problem, ProblemKind, Status, overdue, remedies};
 use crate::service::{
     error::{Error, ErrorKind},
     format::{count, date, rounded, time},
-    inbox::{Bound, Day, Inbox, Partition, PartitionBy, Stage},
+    inbox::{Bound, Day, GuardDefect, Inbox, Partition, PartitionBy, Stage},
     plan::{Action, Phase, Step, Target, plan},
     postgres::{
         RunRecord, StepRecord,
@@ -90,12 +90,7 @@ impl<'a> DueSteps<'a> {
                 reason => format!("Maintenance is paused: {reason}"),
             };
             let remedy = match problem.severity {
-                Status::Failing => format!(
-                    "If the pause protects a logical replication, or the problem is intended, keep \
-                     the pause. Otherwise run {} and {} now.",
-                    self.inboxd.with("resume"),
-                    self.inboxd.with("run")
-                ),
+                Status::Failing => self.urgent_remedy_during_pause(phase),
                 Status::Warning | Status::Healthy => format!("{}.", self.inboxd.advice_to_resume()),
             };
             return problem.detail(detail).remedy(remedy);
@@ -119,6 +114,30 @@ impl<'a> DueSteps<'a> {
             )),
             None => problem.remedy(format!("Run {}.", self.inboxd.with("run"))),
         }
+    }
+
+    /// Returns the remedy for a failing problem. A pause can protect a logical replication, which
+    /// any DDL may stop, or expired partitions, which a run may remove but a repair does not.
+    fn urgent_remedy_during_pause(&self, phase: Phase) -> String {
+        // Only a run restores the owner's privileges on the guard's sequence and filter.
+        let mut defects = self.inbox.guard_defects();
+        let lacks_privileges = defects.any(|defect| *defect == GuardDefect::Privileges);
+        if phase == Phase::RepairGuard && !lacks_privileges {
+            return format!(
+                "Unless the pause protects a logical replication, or the problem is intended, run \
+                 {}. The pause continues.",
+                self.inboxd.with("repair").with_inbox(self.inbox.name())
+            );
+        }
+
+        let [plan, resume, run] = ["plan", "resume", "run"].map(|name| self.inboxd.with(name));
+        format!(
+            "If the pause protects a logical replication, or the problem is intended, keep the \
+             pause. Otherwise check {plan}, because a run can remove the expired partitions of \
+             every inbox in this database, and put a retention hold on those that must stay, even \
+             if the plan does not list them. Then run {resume} and {run}, and follow any further \
+             remedy. Pause again afterwards if the reason remains."
+        )
     }
 
     /// Whether no service can be running. One would start a run after each midnight.
@@ -453,8 +472,9 @@ impl<'a> DueSteps<'a> {
         match &self.inbox.policy().keep_while {
             Some(condition) if !has_other_cause => format!(
                 "Find the cause of the error. If it is the keep_while condition ({condition}), set \
-                 the condition again with {}, and in your configuration if that sets it. An empty \
-                 value removes the condition.",
+                 the condition again. An empty value removes it, and a run can then drop rows \
+                 whose work is unfinished. Set it with {}, and in your configuration if that sets \
+                 it.",
                 set.with_inbox(self.inbox.name())
             ),
             Some(_) | None => "Fix the cause of the error.".into(),

@@ -117,11 +117,10 @@ fn remedy_for_detached(
         .collect();
     if !restore_comments.is_empty() {
         return Some(format!(
-            "{} This restores the comment by which inboxd recognises its partitions. The next \
-             maintenance run then attaches the table again, and it expires like any other \
-             partition. If you have emptied the detached table, or want to keep it as an ordinary \
-             table, run {acknowledge} instead.",
-            remedies::sql_remedy(restore_comments)
+            "With inboxd's comment, a run attaches the table again, and can remove it once it has \
+             expired. If the table may expire, and still has its rows, run `{}`. Otherwise run \
+             {acknowledge} to accept the loss of its messages. It then stays an ordinary table.",
+            Sql::join(restore_comments, "; ")
         ));
     }
 

@@ -125,9 +125,9 @@ pub(crate) struct Problem {
     pub(crate) since: DateTime<Utc>,
     /// The consequence of the problem, and PostgreSQL's error message if there is one.
     pub(crate) detail: String,
-    /// How to fix the problem, with commands in backticks. These commands never delete a message's
-    /// only stored row, turn off duplicate detection, or disable or drop an object that inboxd did
-    /// not create.
+    /// How to fix the problem, with commands in backticks. Read the text before you run them,
+    /// because some can remove data or lift a restriction. They never turn off duplicate detection,
+    /// or disable or drop an object that inboxd did not create.
     pub(crate) remedy: Option<String>,
     #[serde(skip)]
     errors: Vec<Error>,

@@ -1,5 +1,8 @@
 //! The consequence and the remedy of each defect, such as a disabled trigger or a missing key.
 //!
+//! A remedy that can remove data, or that lifts a restriction which a person may have set, says so
+//! before its command. Every other remedy is a plain order.
+//!
 //! No remedy disables or drops an object that inboxd did not create. A tool such as pg_repack may
 //! be using it to copy rows. The remedy names the object, and its owner decides.
 
@@ -16,58 +19,20 @@ use crate::service::{
     run::command::Command,
 };
 
+const IF_RETIRED: &str = "If this restriction is meant to keep all consumers off this server, for \
+    example to retire it, change nothing.";
 const IN_CONSUMER: &str = "Any logic that you still need belongs in the consumer";
 const UNCONFIGURE: &str = "remove it from inboxd's configuration, restart the service";
 const USE_NEWEST: &str = "Use the newest version of inboxd that has been used with this database.";
 
-/// Returns the problem that reports a defect. Its remedy has the SQL first, and then the advice.
+/// Returns the problem that reports a defect.
 pub(super) fn defect_problem(defect: &Defect, inbox: &QualifiedName, inboxd: &Command) -> Problem {
     let (severity, kind) = severity_and_kind(defect);
     let problem = Problem::new(kind, severity, defect).detail(consequence(defect));
-
-    let statements = remedy_sql::cure(defect, inbox);
-    if let Some(remedy) = remedy_for_guessed_login(defect, &statements) {
-        return problem.remedy(remedy);
+    match remedy(defect, inbox, inboxd) {
+        Some(remedy) => problem.remedy(remedy),
+        None => problem,
     }
-
-    let mut sentences = Vec::new();
-    if !statements.is_empty() {
-        sentences.push(sql_remedy(statements));
-    }
-    sentences.extend(advice(defect, inbox, inboxd));
-
-    if sentences.is_empty() {
-        problem
-    } else {
-        problem.remedy(sentences.join(" "))
-    }
-}
-
-/// Returns a conditional remedy if the defect concerns a login that `consumer_roles` does not list.
-/// That login may be a person, who was restricted on purpose.
-fn remedy_for_guessed_login(defect: &Defect, statements: &[Sql]) -> Option<String> {
-    let (role, or_forget) = if let Defect::NoAccess(lost) = defect
-        && lost.last_member_of.is_some()
-    {
-        let or_forget = ", or empty it and set it again, so that inboxd forgets this member";
-        (&lost.role, or_forget)
-    } else if let Defect::HarmfulSetting { guessed_login, .. } = defect {
-        (guessed_login.as_ref()?, "")
-    } else {
-        return None;
-    };
-
-    let cure = match statements {
-        [] => "restore it, because it was dropped or renamed".into(),
-        _ => format!(
-            "run `{}`, and make that consumer reconnect",
-            Sql::join(statements.to_vec(), "; ")
-        ),
-    };
-    Some(format!(
-        "If the role {role} belongs to a consumer, {cure}. Otherwise set consumer_roles to the \
-         consumers' own roles{or_forget}."
-    ))
 }
 
 /// Like [`defect_problem`]. If the remedy is to adopt the table again, it states the former policy.
@@ -270,17 +235,18 @@ fn consequence(defect: &Defect) -> String {
     text.to_owned()
 }
 
-/// Returns the part of a remedy that is not SQL. `None` if a run or the SQL alone ends the defect.
-fn advice(defect: &Defect, inbox: &QualifiedName, inboxd: &Command) -> Option<String> {
+/// Returns the remedy for a defect. `None` if a run repairs it.
+fn remedy(defect: &Defect, inbox: &QualifiedName, inboxd: &Command) -> Option<String> {
+    let sql = Sql::join(remedy_sql::cure(defect, inbox), "; ").to_string();
     let unmanage = inboxd.with("unmanage").with_inbox(inbox);
-    let advice = match defect {
+    let remedy = match defect {
         Defect::NoTable => format!(
             "If the table was renamed, restore its old name, or change the name in inboxd's \
              settings. To create the table with the default columns, run {}, with the same \
              --partition-by and --consumer-roles as before. If it needs other columns, create it \
-             yourself, and adopt it with its former policy. If it was dropped on purpose, \
-             {UNCONFIGURE}, and run {unmanage}. Do not unmanage a table that may be restored: that \
-             drops the inbox's functions, which a dump of the table alone needs.",
+             yourself, and adopt it with its former policy. Do not unmanage a table that may be \
+             restored: that drops the inbox's functions, which a dump of the table alone needs. \
+             If the table was dropped for good, {UNCONFIGURE}, and run {unmanage}.",
             inboxd.with("init").with_inbox(inbox)
         ),
         Defect::NotManaged | Defect::OtherPartitionKey(_) => format!(
@@ -301,7 +267,7 @@ fn advice(defect: &Defect, inbox: &QualifiedName, inboxd: &Command) -> Option<St
         Defect::TakenOverByCitus(foreign_keys) => advice_on_citus(foreign_keys, inbox, inboxd),
         Defect::NewerVersion => USE_NEWEST.into(),
         Defect::OldVersion { .. } => format!(
-            "Before you do so, stop all processes of the old version. Afterwards, run {} to \
+            "Stop all processes of the old version, and run `{sql}`. Afterwards, run {} to \
              reinstall the inbox's functions. The messages, the policy and the retention holds \
              are kept.",
             inboxd.with("run").with_inbox(inbox)
@@ -312,13 +278,12 @@ fn advice(defect: &Defect, inbox: &QualifiedName, inboxd: &Command) -> Option<St
              inboxd:\". Alternatively, delete that line, and the next maintenance run will restore \
              the last known policy."
         ),
-        Defect::MissingKey { .. } => {
-            "Stop the consumers first. The statements move all but one row of each message into a \
-             new table, which lists the messages that were processed twice. That table can stop a \
-             dump, a second attempt, or the subscriber of a publication that includes it. Drop it \
-             once you have reviewed it."
-                .into()
-        }
+        Defect::MissingKey { .. } => format!(
+            "The following statements move all but one row of each message into a new table, which \
+             lists the messages that were processed twice. That table can stop a dump, a second \
+             attempt, or the subscriber of a publication that includes it. Stop the consumers \
+             first, and run `{sql}`. Drop the new table once you have reviewed it."
+        ),
         Defect::OtherUniqueIndexes(indexes) => advice_on_foreign_objects(
             "index",
             indexes,
@@ -364,20 +329,29 @@ fn advice(defect: &Defect, inbox: &QualifiedName, inboxd: &Command) -> Option<St
             keys,
             "The rows of an inbox expire, so keep the data that you reference in another table",
         ),
-        Defect::NoAccess(lost) => advice_on_access(lost)?,
-        Defect::HarmfulSetting { .. } => "Then make the consumers reconnect.".into(),
-        Defect::RenamedDayColumn(_)
-        | Defect::Guard(_)
+        Defect::UnmarkedPartitions(_) => format!(
+            "With inboxd's comment, a run can remove the partition. If it must stay, make sure \
+             that maintenance is paused, run the following statement, and only then put a \
+             retention hold on it. Otherwise just run the statement: `{sql}`."
+        ),
+        Defect::NoAccess(lost) => remedy_for_access(lost, &sql),
+        Defect::ClosedDatabase { .. } => format!("{IF_RETIRED} Otherwise run `{sql}`."),
+        Defect::HarmfulSetting { guessed_login, .. } => match guessed_login {
+            Some(role) => remedy_for_guessed_login(role, &sql, ""),
+            None => {
+                format!("{IF_RETIRED} Otherwise run `{sql}`, and make the consumers reconnect.")
+            }
+        },
+        Defect::RenamedDayColumn(_) | Defect::UnloggedPartitions(_) | Defect::OtherOwner { .. } => {
+            format!("Run `{sql}`.")
+        }
+        Defect::Guard(_)
         | Defect::MissingChangeTrigger(_)
         | Defect::MissingCtidCheck
         | Defect::UnprotectedPartitions(_)
-        | Defect::WrongIdentity(_)
-        | Defect::UnmarkedPartitions(_)
-        | Defect::UnloggedPartitions(_)
-        | Defect::OtherOwner { .. }
-        | Defect::ClosedDatabase { .. } => return None,
+        | Defect::WrongIdentity(_) => return None,
     };
-    Some(advice)
+    Some(remedy)
 }
 
 /// Returns the way back from a table that Citus manages. Citus copies the rows into a new table,
@@ -405,25 +379,60 @@ fn advice_on_citus(
     )
 }
 
-/// Returns advice for a consumer role whose access cannot be restored by a `grant`, if any.
-fn advice_on_access(LostAccess { role, missing, .. }: &LostAccess) -> Option<String> {
-    let mut sentences = Vec::new();
+/// Returns the remedy for a role's lost access. `sql` has the grants, and is empty if none helps.
+fn remedy_for_access(lost: &LostAccess, sql: &str) -> String {
+    let LostAccess { role, missing, .. } = lost;
+    if lost.last_member_of.is_some() {
+        let or_forget = ", or empty it and set it again, so that inboxd forgets this member";
+        return remedy_for_guessed_login(role, sql, or_forget);
+    }
+
+    // A missing policy alone is no sign of a retired server.
+    let mut conditions = Vec::new();
+    if *missing != [MissingAccess::InsertPolicy] {
+        conditions.push(IF_RETIRED);
+    }
+    if missing.contains(&MissingAccess::InsertPolicy) {
+        conditions.push(
+            "The following policy accepts every row. If the role had a stricter policy, restore \
+             that instead.",
+        );
+    }
+
+    let mut steps = Vec::new();
+    if !sql.is_empty() {
+        steps.push(format!("run `{sql}`"));
+    }
     for access in missing {
         if let MissingAccess::Existence = access {
-            sentences.push(format!(
-                "The role {role} was dropped or renamed. Restore the role."
+            steps.push(format!(
+                "restore the role {role}, which was dropped or renamed"
             ));
         } else if let MissingAccess::ExemptionFrom(policy) = access {
-            sentences.push(format!(
-                "The row-level security policy {policy} rejects every row that the role {role} \
-                 inserts. Ask the policy's owner to correct it."
+            steps.push(format!(
+                "ask the owner of the row-level security policy {policy} to correct it, because \
+                 it rejects every row that the role {role} inserts"
             ));
         }
     }
-    if sentences.is_empty() {
-        return None;
-    }
-    Some(sentences.join(" "))
+    format!(
+        "{} Otherwise {}.",
+        conditions.join(" "),
+        steps.join(", and ")
+    )
+}
+
+/// Returns the remedy for a login that `consumer_roles` does not list. That login may be a person,
+/// who was restricted on purpose.
+fn remedy_for_guessed_login(role: &Identifier, sql: &str, or_forget: &str) -> String {
+    let cure = match sql {
+        "" => "restore it, because it was dropped or renamed".into(),
+        _ => format!("run `{sql}`, and make that consumer reconnect"),
+    };
+    format!(
+        "{IF_RETIRED} Otherwise, if the role {role} belongs to a consumer, {cure}. If it is not a \
+         consumer's role, set consumer_roles to the consumers' own roles{or_forget}."
+    )
 }
 
 /// Returns the advice for objects that inboxd did not create. `noun` is their kind, such as
@@ -491,12 +500,13 @@ pub(super) fn publication_problem(
              server."
         ))
         .remedy(format!(
-            "Give subscribers a publication that lists whole tables rather than partitions, \
-             publishes deletes, and has the option publish_via_partition_root. The steps are in \
-             docs/replication.md. Debezium needs these steps too, or it can stop sending the \
-             inbox's events without reporting an error. You can dismiss this warning with \
-             {acknowledge}, but do so only if every reader of the publication ignores the inbox \
-             and skips unknown tables."
+            "If this publication serves a move to another server, leave it, and keep maintenance \
+             paused until the move has ended. Otherwise give subscribers a publication that lists \
+             whole tables rather than partitions, publishes deletes, and has the option \
+             publish_via_partition_root. The steps are in docs/replication.md. Debezium needs \
+             these steps too, or it can stop sending the inbox's events without reporting an \
+             error. You can dismiss this warning with {acknowledge}, but do so only if every \
+             reader of the publication ignores the inbox and skips unknown tables."
         ))
 }
 

@@ -48,7 +48,8 @@ fn unknown_retention_problem(inbox: &Inbox, inboxd: &Command) -> Option<Problem>
     )
     .detail("No retention policy is stored with the table, so inboxd removes no partitions.")
     .remedy(format!(
-        "Store the retention period that you need, for example with {example}."
+        "Once a retention period is stored, runs remove the expired partitions. Store the period \
+         that you need, for example with {example}."
     ));
     Some(problem)
 }

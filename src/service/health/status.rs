@@ -170,7 +170,7 @@ fn problems_of_defects(
     let first_guard_defect = inbox.guard_defects().next();
     let mut problems = Vec::new();
     for defect in &inbox.defects {
-        // Report only the first defect of the guard, because one repair fixes all of them.
+        // Report only the first defect of the guard, because one run fixes all of them.
         if let Defect::Guard(damage) = defect
             && Some(damage) != first_guard_defect
         {
@@ -217,8 +217,10 @@ fn read_only_problem(observation: &Observation, known: &[Problem]) -> Option<Pro
     let problem = Problem::failing(ProblemKind::Insert, "inserts fail")
         .detail("Either the database or only inboxd's login is read-only.")
         .remedy(
-            "If only that login is read-only, keep its setting, and use another login. Otherwise \
-             connect to the primary server, or reset default_transaction_read_only.",
+            "If only that login is read-only, and no consumer uses it, use another login for \
+             inboxd. If the server is a standby, connect inboxd and the consumers to the primary. \
+             Otherwise, unless writes were stopped on purpose, reset \
+             default_transaction_read_only.",
         );
     Some(problem)
 }
@@ -273,7 +275,7 @@ fn failed_test_problem(inbox: &Inbox, error: &Error) -> Problem {
     .caused_by(error)
     .remedy(
         "Fix the cause of the error. If a trigger needs a setting that your consumers provide, \
-             give inboxd's role a value for it with `alter role`.",
+         set it in inboxd's URL, as in `?options=-c%20app.tenant%3Dx`.",
     )
 }
 

@@ -10,6 +10,8 @@ use crate::support::{
 };
 
 const READ_ONLY: &str = "set default_transaction_read_only = on";
+const IF_RETIRED: &str = "If this restriction is meant to keep all consumers off this server, for \
+    example to retire it, change nothing.";
 const TEAM: &str = "create role team; create role billing login in role team";
 
 /// An inbox of `app` with these consumer roles. The statements run before `init`.
@@ -54,6 +56,12 @@ async fn only_failure(scenario: &Scenario, login: &str, kind: &str) -> String {
     assert_eq!(problem["kind"], kind, "{problem}");
     let text = |field: &str| problem[field].as_str().unwrap();
     format!("{}\n{}", text("detail"), text("remedy"))
+}
+
+fn assert_offers_only_to_a_consumer(text: &str, cure: &str) {
+    let remedy =
+        format!("\n{IF_RETIRED} Otherwise, if the role billing belongs to a consumer, {cure}");
+    assert!(text.contains(&remedy), "{text}");
 }
 
 #[tokio::test]
@@ -146,19 +154,35 @@ async fn a_person_in_the_role_of_the_application_can_be_locked_out() {
 
 #[tokio::test]
 #[ignore = "slow"]
-async fn a_listed_login_that_was_read_only_before_init_is_failing_and_its_remedy_is_an_order() {
+async fn a_restriction_on_a_listed_login_is_failing_and_its_remedy_begins_with_a_warning() {
     let roles = format!("create role consumer login; alter role consumer {READ_ONLY}");
     let scenario = inbox_after(&roles, "consumer").await;
     let text = assert_fails(&scenario, "consumer", "app", "setting").await;
-    assert!(text.contains("\nRun `begin read write"), "{text}");
+    let remedy = format!("\n{IF_RETIRED} Otherwise run `begin read write");
+    assert!(text.contains(&remedy), "{text}");
     scenario.follow_remedy().await;
     assert_works(&scenario, "consumer", "app").await;
 
     scenario.ok(&["run"]).await;
     scenario.admin.execute("alter role consumer nologin").await;
     let text = assert_fails(&scenario, "consumer", "app", "access").await;
-    let order = "\nRun `alter role \"consumer\" login`.";
-    assert!(text.ends_with(order), "{text}");
+    let remedy = format!("\n{IF_RETIRED} Otherwise run `alter role \"consumer\" login`.");
+    assert!(text.ends_with(&remedy), "{text}");
+    scenario.follow_remedy().await;
+
+    // A missing policy has a warning of its own. The condition returns if a grant is missing too.
+    let warning = "The following policy accepts every row. If the role had a stricter policy, \
+                   restore that instead. Otherwise run `";
+    let secure = "alter table inbox enable row level security";
+    scenario.app.execute(secure).await;
+    let remedy = scenario.remedy().await;
+    assert!(remedy.starts_with(warning), "{remedy}");
+
+    let revoke = "revoke insert on inbox from consumer";
+    scenario.app.execute(revoke).await;
+    let remedy = scenario.remedy().await;
+    let both = format!("{IF_RETIRED} {warning}grant insert");
+    assert!(remedy.starts_with(&both), "{remedy}");
 }
 
 #[tokio::test]
@@ -166,8 +190,7 @@ async fn a_listed_login_that_was_read_only_before_init_is_failing_and_its_remedy
 async fn the_setting_of_a_member_is_to_be_reset_only_if_that_member_is_a_consumer() {
     let scenario = inbox_after(&format!("{TEAM}; alter role billing {READ_ONLY}"), "team").await;
     let text = assert_fails(&scenario, "billing", "app", "setting").await;
-    let condition = "\nIf the role billing belongs to a consumer, run `begin read write";
-    assert!(text.contains(condition), "{text}");
+    assert_offers_only_to_a_consumer(&text, "run `begin read write");
     scenario.follow_remedy().await;
     assert_works(&scenario, "billing", "app").await;
 }
@@ -183,8 +206,8 @@ async fn the_last_member_of_a_group_is_to_be_restored_only_if_it_is_a_consumer()
         scenario.admin.execute(harm).await;
         let text = assert_fails(&scenario, "billing", "app", "access").await;
         assert!(text.starts_with("No member of the consumer role team works"));
-        let condition = "was billing.\nIf the role billing belongs to a consumer, run `";
-        assert!(text.contains(condition), "{text}");
+        assert!(text.contains("was billing.\n"), "{text}");
+        assert_offers_only_to_a_consumer(&text, "run `");
 
         scenario.follow_remedy().await;
         assert_works(&scenario, "billing", "app").await;
@@ -197,8 +220,7 @@ async fn inboxd_forgets_a_dropped_member_if_the_consumer_roles_are_emptied_and_s
     scenario.admin.execute("drop role billing").await;
     let text = assert_fails(&scenario, "billing", "app", "access").await;
     assert!(text.starts_with("No member of the consumer role team works"));
-    let condition = "\nIf the role billing belongs to a consumer, restore it";
-    assert!(text.contains(condition), "{text}");
+    assert_offers_only_to_a_consumer(&text, "restore it");
 
     let page = docs::section("troubleshooting.md", "Inserts fail or wait");
     let mut code = page.split('`');
@@ -263,7 +285,9 @@ async fn a_read_only_login_for_monitoring_is_told_to_use_another_login() {
 
     let text = only_failure(&scenario, "monitor", "insert").await;
     let advice = "or only inboxd's login is read-only.\n\
-                  If only that login is read-only, keep its setting, and use another login.";
+                  If only that login is read-only, and no consumer uses it, use another login for \
+                  inboxd. If the server is a standby, connect inboxd and the consumers to the \
+                  primary. Otherwise, unless writes were stopped on purpose, reset";
     assert!(text.contains(advice), "{text}");
     assert_works(&scenario, "app", "app").await;
 }

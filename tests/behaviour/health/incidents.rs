@@ -2,7 +2,9 @@
 
 use serde_json::Value;
 
-use crate::support::scenario::{FIRST_PARTITION, Scenario, commit, insert, message_id};
+use crate::support::scenario::{
+    FIRST_PARTITION, Scenario, assert_warns_first, commit, insert, message_id,
+};
 
 async fn first_problem(scenario: &Scenario) -> Value {
     scenario.inboxd(&["status", "--json"]).run().await.json()["problems"][0].take()
@@ -91,7 +93,9 @@ async fn the_remedy_for_a_missing_key_saves_the_rows_that_it_deletes() {
     scenario.app.execute(&duplicate).await;
 
     let problem = first_problem(&scenario).await;
-    let mut quoted = problem["remedy"].as_str().unwrap().split('`');
+    let remedy = problem["remedy"].as_str().unwrap();
+    assert_warns_first(remedy, "move all but one row");
+    let mut quoted = remedy.split('`');
     let statements = quoted.find(|part| part.contains("delete from")).unwrap();
     scenario.app.execute(statements).await;
     let saved = format!("select topic from {FIRST_PARTITION}_dups");

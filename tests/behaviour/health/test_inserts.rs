@@ -189,13 +189,13 @@ async fn an_inbox_with_forced_row_security_is_listed_as_untested() {
 async fn a_test_insert_that_fails_is_only_a_warning_while_messages_are_committed() {
     let scenario = Scenario::inbox().await;
     let audit = "create function audit() returns trigger language plpgsql as
-            $$ begin perform current_setting('app.user'); return null; end $$;
+            $$ begin perform current_setting('app.tenant'); return null; end $$;
         create trigger audit before insert on inbox execute function audit()";
     scenario.app.execute(audit).await;
     scenario.app.execute(CREATE_WORK).await;
-    let set_user = "create role consumer login in role app;
-        alter role consumer set app.\"user\" = 'billing'";
-    scenario.admin.execute(set_user).await;
+    let set_tenant = "create role consumer login in role app;
+        alter role consumer set app.tenant = 'billing'";
+    scenario.admin.execute(set_tenant).await;
 
     let traffic = Traffic::start(&scenario.admin.as_role("consumer"), usual_claim, 100).await;
     let service = scenario.serve().await;
@@ -206,8 +206,15 @@ async fn a_test_insert_that_fails_is_only_a_warning_while_messages_are_committed
     assert!(
         status["problems"][0]["detail"]
             .to_string()
-            .contains("app.user")
+            .contains("app.tenant")
     );
+
+    // With the remedy's parameter in the URL, the test insert passes.
+    let remedy = status["problems"][0]["remedy"].as_str().unwrap();
+    let parameter = remedy.split('`').nth(1).unwrap().trim_start_matches('?');
+    let url = format!("{}&{parameter}", scenario.app.url);
+    let with_setting = scenario.inboxd(&["status"]).env("DATABASE_URL", url);
+    with_setting.run().await.success();
 
     traffic.assert_processed_once(&scenario.app).await;
     let ended = "select from pg_stat_activity having every(application_name <> 'consumer')";

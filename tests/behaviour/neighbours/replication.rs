@@ -145,7 +145,10 @@ fn assert_has_expected_warnings(status: &Value) {
         let mut problems = status["problems"].as_array().unwrap().iter();
         problems.find(|problem| problem["kind"] == kind).cloned()
     };
-    assert!(problem("publication").is_some(), "{status}");
+    let remedy = problem("publication").unwrap()["remedy"].take();
+    let condition = "If this publication serves a move to another server, leave it, and keep \
+                     maintenance paused until the move has ended. Otherwise";
+    assert!(remedy.as_str().unwrap().starts_with(condition), "{remedy}");
     let remedy = "Run `inboxd resume` once the reason for the pause has ended.";
     assert_eq!(problem("missing_partition").unwrap()["remedy"], remedy);
 }
@@ -177,7 +180,8 @@ async fn a_move_to_another_server_keeps_every_message_and_the_maintenance() {
 
     let status = new.inboxd(&["status"]).run().await;
     assert_eq!(status.code, Some(2), "{status:?}");
-    assert!(status.stdout.contains("keep the pause"), "{status:?}");
+    let condition = "Unless the pause protects a logical replication";
+    assert!(status.stdout.contains(condition), "{status:?}");
 
     let first = log.acknowledged.last().unwrap() + 1;
     let traffic = Traffic::start(&new.app, usual_claim, first).await;

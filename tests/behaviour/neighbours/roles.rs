@@ -534,6 +534,8 @@ async fn the_remedy_for_a_closed_database_keeps_its_connection_limit() {
         .await;
 
     let status = service.wait_for_status("failing").await;
-    let remedy = r#"Run `alter database "postgres" allow_connections true`."#;
+    let remedy = "If this restriction is meant to keep all consumers off this server, for example \
+                  to retire it, change nothing. Otherwise run `alter database \"postgres\" \
+                  allow_connections true`.";
     assert_eq!(status["problems"][0]["remedy"], remedy, "{status}");
 }

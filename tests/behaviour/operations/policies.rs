@@ -2,7 +2,7 @@
 
 use chrono::TimeDelta;
 
-use crate::support::scenario::{FIRST_PARTITION, Scenario, attempt};
+use crate::support::scenario::{FIRST_PARTITION, Scenario, assert_warns_first, attempt};
 
 /// An inbox that keeps 30 days, 20 days after its first message.
 async fn twenty_days_of_thirty() -> Scenario {
@@ -92,6 +92,7 @@ async fn an_unknown_policy_removes_nothing_until_a_retention_is_given() {
         scenario.problems().await,
         ["inbox: the retention period is unknown"]
     );
+    assert_warns_first(&scenario.remedy().await, "runs remove the expired");
     scenario.follow_remedy().await;
     assert_eq!(scenario.problems().await, [""; 0]);
 }

@@ -152,14 +152,19 @@ impl Scenario {
             .collect()
     }
 
-    /// Runs the first command or statement in the remedy of the first problem, as it is printed.
-    pub(crate) async fn follow_remedy(&self) {
+    /// The remedy of the first problem that `inboxd status` reports.
+    pub(crate) async fn remedy(&self) -> String {
         let status = self
             .inboxd_as("postgres", &["status", "--json"])
             .run()
             .await
             .json();
-        let remedy = status["problems"][0]["remedy"].as_str().unwrap();
+        status["problems"][0]["remedy"].as_str().unwrap().to_owned()
+    }
+
+    /// Runs the first command or statement in [`Scenario::remedy`], as it is printed.
+    pub(crate) async fn follow_remedy(&self) {
+        let remedy = self.remedy().await;
         let command = remedy.split('`').nth(1).unwrap();
         match command.strip_prefix("inboxd ") {
             Some(arguments) => drop(self.ok(&arguments.split(' ').collect::<Vec<_>>()).await),
@@ -249,6 +254,13 @@ impl Scenario {
     pub(crate) async fn wait_for(&self, query: &str) {
         self.admin.wait_for(query).await;
     }
+}
+
+/// Asserts that a remedy has these words before its first command.
+#[track_caller]
+pub(crate) fn assert_warns_first(remedy: &str, words: &str) {
+    let (introduction, _) = remedy.split_once('`').expect(remedy);
+    assert!(introduction.contains(words), "{remedy}");
 }
 
 /// The id of a message: a UUIDv7 of noon on [`FIRST_DAY`], so that any inbox takes it.

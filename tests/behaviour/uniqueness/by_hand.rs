@@ -1,6 +1,8 @@
 //! What people do to an inbox by hand must not make it process a message twice.
 
-use crate::support::scenario::{FIRST_PARTITION, Scenario, attempt, commit, insert, message_id};
+use crate::support::scenario::{
+    FIRST_PARTITION, Scenario, assert_warns_first, attempt, commit, insert, message_id,
+};
 
 /// Adds message 2 to the first partition behind the guard's back.
 async fn add_while_detached(scenario: &Scenario) {
@@ -142,6 +144,7 @@ async fn assert_returns_by_its_remedy(scenario: &Scenario, partition: &str, is_t
     assert_eq!(run.stdout.contains("Inserts fail"), is_today, "{run:?}");
     assert_eq!(scenario.deliver(2).await.is_err(), is_today);
 
+    assert_warns_first(&scenario.remedy().await, "can remove it");
     scenario.follow_remedy().await;
     scenario.run().await;
     assert_eq!(scenario.deliver(1).await, Ok(0));
