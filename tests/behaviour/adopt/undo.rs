@@ -196,6 +196,13 @@ async fn an_undo_is_refused_with_the_remedy_before_it_changes_anything() {
             "drop trigger mail on inbox",
         ),
         (
+            "comment on table inbox_2027_03_03 is 'Legal hold'",
+            "a run can remove the partition once it has expired. If that is acceptable, give it \
+             that comment. Otherwise, if you accept that its messages can be processed twice, \
+             detach it",
+            "comment on table inbox_2027_03_03 is 'Managed by inboxd'",
+        ),
+        (
             "create publication feed for table inbox with (publish_via_partition_root)",
             "--accept-moves",
             "drop publication feed",

@@ -271,7 +271,8 @@ fn check_partition_can_be_dropped(partition: &Partition, inboxd: &Command) -> Op
         Stage::Attached if partition.marker.is_none() => Some(finding(
             "lacks the comment that marks it as managed by inboxd, so the undo would not drop it",
             "With the comment `Managed by inboxd`, a run can remove the partition once it has \
-             expired. If that is acceptable, give it that comment. Otherwise detach it",
+             expired. If that is acceptable, give it that comment. Otherwise, if you accept that \
+             its messages can be processed twice, detach it",
         )),
         Stage::Attached => None,
     }
