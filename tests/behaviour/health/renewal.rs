@@ -176,6 +176,13 @@ async fn the_health_check_keeps_the_only_connection_that_its_role_may_have() {
     assert!(site.connects_after(&service, ELEVEN_MINUTES).await);
     site.assert_only_runs_fail(&service, "too many connections")
         .await;
+
+    let problem = &site.after_checks(&service).await["problems"][0];
+    let condition = "Unless the connection limit is meant to keep consumers off this server";
+    assert!(
+        problem["remedy"].to_string().contains(condition),
+        "{problem}"
+    );
 }
 
 #[tokio::test]
