@@ -17,5 +17,6 @@ mod health;
 mod interfaces;
 mod neighbours;
 mod operations;
+mod proof;
 mod support;
 mod uniqueness;

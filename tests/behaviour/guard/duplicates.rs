@@ -1,9 +1,6 @@
 //! The guard: a message is processed once, whatever happens around midnight.
 
-use crate::support::{
-    Server,
-    scenario::{Scenario, attempt, commit, insert, message_id},
-};
+use crate::support::scenario::{Scenario, attempt, commit, insert};
 
 /// An inbox with message 1 of yesterday, which is not closed yet, and message 2 of today.
 async fn two_days() -> Scenario {
@@ -56,15 +53,6 @@ async fn old_filters_are_dropped_and_the_planner_knows_the_current_one() {
 }
 
 #[tokio::test]
-async fn a_message_is_found_in_a_later_partition_into_which_a_wrong_clock_put_it() {
-    let scenario = closed_yesterday().await;
-    scenario.skip_days(3);
-    assert_eq!(scenario.deliver(3).await, Ok(1));
-    scenario.skip_days(-3);
-    assert_eq!(scenario.deliver(3).await, Ok(0));
-}
-
-#[tokio::test]
 async fn a_role_that_may_only_insert_is_guarded_also_through_a_view_and_row_security() {
     let scenario = closed_yesterday().await;
     let role = "create role orders login; grant insert on inbox to orders;
@@ -86,6 +74,8 @@ async fn a_role_that_may_only_insert_is_guarded_also_through_a_view_and_row_secu
 async fn an_error_shows_the_stored_row_only_to_a_role_that_may_read_it() {
     let scenario = Scenario::inbox().await;
     let setup = "update inbox set topic = 'secret';
+        create function refuse(text) returns boolean language plpgsql
+            as $$ begin raise 'no %', $1; end $$;
         create role writer login; grant insert on inbox to writer;
         create role reader login in role writer; grant select on inbox to reader";
     scenario.admin.execute(setup).await;
@@ -104,6 +94,7 @@ async fn an_error_shows_the_stored_row_only_to_a_role_that_may_read_it() {
     for (check, code) in [
         ("topic = 'test'", "23514"),
         ("topic = 'test' or topic::int > 0", "22P02"),
+        ("topic = 'test' or refuse(topic)", "P0001"),
     ] {
         let add = format!("alter table inbox add constraint mine check ({check}) not valid");
         scenario.app.execute(&add).await;
@@ -127,22 +118,6 @@ async fn an_error_shows_the_stored_row_only_to_a_role_that_may_read_it() {
         scenario.app.execute(undo).await;
         scenario.run().await;
     }
-}
-
-#[tokio::test]
-#[ignore = "slow"]
-async fn a_partition_is_closed_only_after_prepared_transactions_have_ended() {
-    let scenario = Scenario::on(Server::start(&[("max_prepared_transactions", "2")])).await;
-    scenario.ok(&["init"]).await;
-    let id = message_id(1);
-    let prepare =
-        format!("begin; insert into inbox values ('{id}', ''); prepare transaction 'late'");
-    scenario.app.execute(&prepare).await;
-    scenario.skip_days(1);
-    assert_eq!(scenario.run().await.done("filter"), [""; 0]);
-    scenario.app.execute("commit prepared 'late'").await;
-    assert_eq!(scenario.run().await.done("filter"), ["inbox"]);
-    assert_eq!(scenario.deliver(1).await, Ok(0));
 }
 
 #[tokio::test]

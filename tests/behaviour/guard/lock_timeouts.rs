@@ -1,7 +1,10 @@
 //! No insert waits longer than 100 ms for a lock of inboxd. A busy machine would distort the time
-//! of such a wait, so this test checks the timeouts that were in force instead.
+//! of such a wait, so these tests check the settings that were in force instead.
 
-use crate::support::{Server, eventually, scenario::Scenario};
+use crate::support::{
+    Server, eventually,
+    scenario::{Scenario, UUIDV7},
+};
 
 const PROMISED_MS: u32 = 100;
 
@@ -97,6 +100,91 @@ async fn each_lock_that_blocks_inserts_is_requested_with_a_timeout_within_the_pr
     for mut requests in [explicit_locks(&log), blocking_commands(&log)] {
         assert!(requests.len() > 3, "{requests:?}");
         requests.retain(|(timeout, _)| *timeout > PROMISED_MS);
+        assert_eq!(requests, []);
+    }
+}
+
+/// Consumers queue behind the first of these locks until the last one is granted.
+#[tokio::test]
+async fn the_waits_of_an_attach_or_a_detach_for_all_its_locks_add_up_to_the_promise_at_most() {
+    let log_lock_timeout = "
+        create function log_timeout() returns event_trigger language plpgsql as $$ begin
+          if current_query() ~ '(at|de)tach partition' then
+            raise log 'timeout of a blocking command: % ms',
+              (select setting from pg_settings where name = 'lock_timeout');
+          end if;
+        end $$;
+        create event trigger log_timeout on ddl_command_start execute function log_timeout()";
+    let foreign_keys = "do $$ begin for n in 1 .. 11 loop execute format(
+        'create table t%1$s (id int primary key); alter table inbox add c%1$s int references t%1$s',
+        n); end loop; end $$";
+    // This check rules out a concurrent detach by a role other than the owner.
+    let check = "create function valid() returns boolean language plpgsql
+        as 'begin return true; end'; alter table inbox add check (valid())";
+
+    for (change, locks, setting) in [
+        ("create table backlog partition of inbox default", 1, "80ms"),
+        (check, 1, "80ms"),
+        (foreign_keys, 11, "80ms"),
+        // The share of each lock is rounded up, because zero would mean no limit.
+        (foreign_keys, 11, "10ms"),
+    ] {
+        let scenario = Scenario::empty().await;
+        let policy = ["--ahead=1", "--retention=1d", "--removal-delay=0s"];
+        scenario
+            .ok(&[&["init", UUIDV7], &policy[..]].concat())
+            .await;
+        scenario.app.execute(change).await;
+        scenario.admin.execute(log_lock_timeout).await;
+        scenario.skip_days(1);
+        let config = format!("schedule.lock_timeout = '{setting}'");
+        let run = scenario.inboxd_as("postgres", &["run"]);
+        run.config(&config).run().await;
+
+        let log = scenario.server.log();
+        let mut requests = blocking_commands(&log);
+        assert_ne!(requests, [], "{change}");
+        requests.retain(|(timeout, _)| !(1..=PROMISED_MS).contains(&(timeout * locks)));
+        assert_eq!(requests, [], "{change}");
+    }
+}
+
+/// A lock lasts until the commit has ended, which can take long on a busy disk.
+#[tokio::test]
+async fn a_repair_or_an_undo_that_blocks_inserts_waits_neither_for_the_disk_nor_for_more_locks() {
+    let scenario = Scenario::second_day().await;
+    let log_settings = "
+        alter table inbox disable trigger inboxd_key;
+        create function log_settings(step text) returns void language plpgsql as $$ begin
+          raise log 'timeout of a blocking command: % ms, %, synchronous_commit %',
+            (select setting from pg_settings where name = 'lock_timeout'),
+            step, current_setting('synchronous_commit');
+        end $$;
+        create function log_repair() returns event_trigger language plpgsql as $$ begin
+          perform public.log_settings('repair') where current_query() ~ 'trigger inboxd_key';
+        end $$;
+        create function log_move() returns trigger language plpgsql
+          as $$ begin perform public.log_settings('move'); return null; end $$;
+        create trigger log_move after insert on inbox for each row
+          when (current_setting('inboxd.guarded', true) = 'undo') execute function log_move();
+        create event trigger log_repair on ddl_command_end when tag in ('CREATE TRIGGER')
+          execute function log_repair()";
+    scenario.admin.execute(log_settings).await;
+    repeat(&scenario, &["run"]).await;
+    repeat(
+        &scenario,
+        &["adopt", "--inbox=inbox", "--undo", "--accept-moves"],
+    )
+    .await;
+
+    let log = scenario.server.log();
+    for step in ["repair", "move"] {
+        let mut requests = blocking_commands(&log);
+        requests.retain(|(_, settings)| settings.contains(step));
+        assert_ne!(requests, [], "{step}");
+        requests.retain(|(timeout, settings)| {
+            *timeout > PROMISED_MS || !settings.ends_with("synchronous_commit off")
+        });
         assert_eq!(requests, []);
     }
 }

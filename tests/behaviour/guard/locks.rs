@@ -1,6 +1,10 @@
 //! Inserts wait only for another delivery of the same message.
 
-use crate::support::scenario::{FIRST_PARTITION, Scenario, attempt, attempt_on, commit, insert};
+use crate::support::{
+    Server,
+    filter::{FAIL_BUILDS, insert_many},
+    scenario::{FIRST_PARTITION, Scenario, attempt_on, commit, insert},
+};
 
 /// Pairs of different keys for which PostgreSQL's own hash, or that of the filter, is the same.
 const KEYS: [(&str, &str, &str); 7] = [
@@ -66,45 +70,6 @@ async fn different_keys_have_different_locks_and_the_same_key_has_one() {
 
 #[tokio::test]
 #[ignore = "slow"]
-async fn a_rewrite_that_hides_a_closed_partition_raises_40001() {
-    let partitioned = "create table inbox (message_id uuid, topic text, at date default now())
-        partition by range (at); create table old partition of inbox default";
-    for is_adopted in [false, true] {
-        let scenario = Scenario::empty().await;
-        if is_adopted {
-            scenario
-                .app
-                .execute(&format!("{partitioned}; {}", insert(1)))
-                .await;
-            scenario
-                .ok(&["adopt", "--inbox=inbox", "--yes", "--key=message_id"])
-                .await;
-        } else {
-            scenario.ok(&["init"]).await;
-            scenario.deliver(1).await.unwrap();
-        }
-        scenario.live_days(1).await;
-        let migration = scenario
-            .open_transaction("alter table inbox add seq bigserial")
-            .await;
-        let duplicate = format!(
-            "set transaction isolation level repeatable read; {}",
-            insert(1)
-        );
-        let finish = async {
-            scenario
-                .wait_for("select from pg_locks where not granted")
-                .await;
-            commit(migration).await;
-        };
-        let (result, ()) = tokio::join!(attempt(&scenario.app, &duplicate), finish);
-        assert_eq!(result, Err("40001".into()));
-        assert_eq!(attempt(&scenario.app, &duplicate).await, Ok(0));
-    }
-}
-
-#[tokio::test]
-#[ignore = "slow"]
 async fn finalizing_a_detach_does_not_keep_an_older_transaction_waiting() {
     let scenario = Scenario::first_partition_due().await;
     let older = "set transaction isolation level repeatable read; select";
@@ -130,18 +95,106 @@ async fn finalizing_a_detach_does_not_keep_an_older_transaction_waiting() {
 #[ignore = "slow"]
 async fn no_repair_keeps_inserts_waiting_behind_an_open_transaction() {
     let scenario = Scenario::inbox().await;
-    for damage in [
-        "alter table inbox disable trigger inboxd_key",
-        "alter table inbox alter inbox_day set default current_date",
-        "drop trigger inboxd_delete on inbox",
-        "alter table inbox enable row level security",
-        "comment on sequence inbox_latest is 'Managed by inboxd: {\"is_damaged\": true}'",
+    let write = &*insert(2);
+    for (damage, statement) in [
+        ("alter table inbox disable trigger inboxd_key", write),
+        (
+            "alter table inbox alter inbox_day set default current_date",
+            write,
+        ),
+        ("drop trigger inboxd_delete on inbox", write),
+        ("drop trigger inboxd_change on inbox_2027_03_01", write),
+        ("alter table inbox enable row level security", write),
+        (
+            "comment on sequence inbox_latest is 'Managed by inboxd: {\"is_damaged\": true}'",
+            write,
+        ),
+        // This repair has locked the inbox already when it meets the transaction.
+        (
+            "alter sequence inbox_latest maxvalue 2000000",
+            "select pg_sequence_last_value('inbox_latest')",
+        ),
     ] {
         scenario.app.execute(damage).await;
-        let writer = scenario.open_transaction(&insert(2)).await;
+        let open = scenario.open_transaction(statement).await;
         scenario.try_run_beside(&insert(1)).await;
-        commit(writer).await;
+        commit(open).await;
         scenario.run().await;
         assert_eq!(scenario.problems().await, [""; 0], "{damage}");
     }
+}
+
+#[tokio::test]
+#[ignore = "slow"]
+async fn the_repair_of_a_unique_key_keeps_no_insert_waiting_behind_an_open_transaction() {
+    let scenario = Scenario::inbox().await;
+    let new = "insert into inbox (message_id, topic) values (gen_random_uuid(), 'new')";
+    // An interrupted repair has left the second index. The first key has the name from `init`.
+    let leftover = "create index inbox_2027_03_01_key on inbox_2027_03_01 (topic)";
+    for (key, setup, statement) in [
+        ("pkey", "", new),
+        ("key", "", "table inbox"),
+        ("key", leftover, "table inbox"),
+    ] {
+        let damage = format!(
+            "alter table {FIRST_PARTITION} drop constraint if exists {FIRST_PARTITION}_{key};
+             drop index if exists {FIRST_PARTITION}_{key}; {setup}"
+        );
+        scenario.app.execute(&damage).await;
+        let open = scenario.open_transaction(statement).await;
+        scenario.try_run_beside(new).await;
+        commit(open).await;
+        scenario.run().await;
+        assert_eq!(scenario.deliver(1).await, Ok(0), "{setup}; {statement}");
+    }
+}
+
+#[tokio::test]
+#[ignore = "slow"]
+async fn the_guard_is_repaired_beside_a_slow_autovacuum_and_although_its_commands_are_slow() {
+    let scenario = Scenario::on(Server::start(&[("autovacuum_naptime", "1")])).await;
+    scenario.ok(&["init"]).await;
+    assert_eq!(scenario.deliver(1).await, Ok(1));
+    scenario.live_days(1).await;
+    // Autovacuum yields only to a session that has waited for longer than an insert may.
+    let slow = format!(
+        "alter table inbox disable trigger inboxd_guard; {};
+         alter table inbox_2027_03_02 set (autovacuum_vacuum_insert_threshold = 1,
+             autovacuum_vacuum_cost_delay = 100, autovacuum_vacuum_cost_limit = 1);
+         create function dawdle() returns event_trigger language plpgsql
+             as 'begin perform pg_sleep(0.1); end';
+         create event trigger dawdle on ddl_command_start when tag in ('CREATE TRIGGER')
+             execute function dawdle()",
+        insert_many(30_000)
+    );
+    scenario.admin.execute(&slow).await;
+    scenario
+        .wait_for("select from pg_stat_progress_vacuum where relid = 'inbox_2027_03_02'::regclass")
+        .await;
+
+    scenario.inboxd(&["run"]).run().await;
+    assert_eq!(scenario.deliver(1).await, Ok(0));
+}
+
+#[tokio::test]
+#[ignore = "slow"]
+async fn finalizing_a_detach_does_not_block_an_insert_that_searches_all_partitions() {
+    let scenario = Scenario::first_partition_due().await;
+    let reader = scenario.open_transaction("table inbox").await;
+    scenario.admin.execute(FAIL_BUILDS).await;
+    scenario.inboxd(&["repair"]).run().await;
+    assert_eq!(
+        scenario
+            .inboxd(&["run", "--json"])
+            .run()
+            .await
+            .done("detach"),
+        [""; 0]
+    );
+    commit(reader).await;
+
+    let _newer = scenario.snapshot().await;
+    let new = "set transaction isolation level repeatable read;
+        insert into inbox (message_id, topic) values (gen_random_uuid(), 'new')";
+    scenario.try_run_beside(new).await;
 }

@@ -6,5 +6,6 @@ mod filter;
 mod lock_timeouts;
 mod locks;
 mod midnight;
+mod migrations;
 mod traps;
 mod updates;

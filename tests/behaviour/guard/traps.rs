@@ -1,78 +1,6 @@
 //! The ways in which a simpler guard doubles a message or fails an insert.
 
-use sqlx::PgConnection;
-
-use crate::support::scenario::{Scenario, attempt, attempt_on, commit, insert};
-
-async fn snapshot(scenario: &Scenario) -> PgConnection {
-    scenario
-        .open_transaction("set transaction isolation level repeatable read; select")
-        .await
-}
-
-/// Ends a transaction with an insert.
-async fn finish(mut transaction: PgConnection, sql: &str) -> Result<u64, String> {
-    attempt_on(&mut transaction, &format!("{sql}; commit")).await
-}
-
-#[tokio::test]
-async fn a_row_that_the_snapshot_cannot_see_raises_40001_in_an_open_and_in_a_closed_partition() {
-    let scenario = Scenario::inbox().await;
-    let [before_closing, after_closing, new] = [
-        snapshot(&scenario).await,
-        snapshot(&scenario).await,
-        snapshot(&scenario).await,
-    ];
-    assert_eq!(scenario.deliver(2).await, Ok(1));
-    scenario.skip_days(1);
-    assert_eq!(
-        finish(before_closing, &insert(2)).await,
-        Err("40001".into())
-    );
-    scenario.live_days(2).await;
-    assert_eq!(finish(after_closing, &insert(2)).await, Err("40001".into()));
-    assert_eq!(finish(new, &insert(3)).await, Ok(1));
-}
-
-#[tokio::test]
-async fn a_visible_row_in_the_own_partition_may_have_moved_since() {
-    let scenario = Scenario::inbox().await;
-    let old = snapshot(&scenario).await;
-    scenario.skip_days(1);
-    assert_eq!(scenario.deliver(1).await, Ok(0));
-    scenario.skip_days(-1);
-    assert_eq!(finish(old, &insert(1)).await, Err("40001".into()));
-}
-
-#[tokio::test]
-async fn another_unique_key_does_not_hide_an_invisible_row_from_the_trial_insert() {
-    let scenario = Scenario::empty().await;
-    scenario
-        .app
-        .execute(
-            "create table inbox (other int unique, id int unique); insert into inbox values (1, 1)",
-        )
-        .await;
-    scenario
-        .ok(&[
-            "adopt",
-            "--inbox=inbox",
-            "--yes",
-            "--key=id",
-            "--accept-differences",
-        ])
-        .await;
-    let old = snapshot(&scenario).await;
-    scenario
-        .app
-        .execute("insert into inbox values (2, 2)")
-        .await;
-    scenario.skip_days(2);
-    assert_eq!(
-        finish(old, "insert into inbox values (1, 2)").await,
-        Err("40001".into())
-    );
-}
+use crate::support::scenario::{Scenario, attempt, finish, insert};
 
 #[tokio::test]
 async fn a_setting_alone_does_not_switch_the_guard_off() {
@@ -91,29 +19,6 @@ async fn a_setting_alone_does_not_switch_the_guard_off() {
 }
 
 #[tokio::test]
-#[ignore = "slow"]
-async fn a_partition_is_not_opened_while_a_statement_runs_that_may_not_know_it() {
-    let scenario = Scenario::inbox_with(&["--ahead=1"]).await;
-    let writer = scenario.open_transaction(&insert(2)).await;
-    let last_day = "select pg_get_function_sqlbody('inbox_day'::regproc) ~ '03-06'";
-    scenario.ok(&["policy", "--ahead=5"]).await;
-    scenario.run().await;
-    assert!(!scenario.app.value::<bool>(last_day).await);
-    commit(writer).await;
-
-    let version =
-        "select xmin::text from pg_attribute where attrelid = 'inbox'::regclass and attnum = 4";
-    let before: String = scenario.app.value(version).await;
-    scenario.run().await;
-    assert!(scenario.app.value::<bool>(last_day).await);
-    assert_ne!(
-        scenario.app.value::<String>(version).await,
-        before,
-        "sessions read the inbox again"
-    );
-}
-
-#[tokio::test]
 async fn a_new_message_on_the_slow_path_locks_no_closed_partition() {
     let scenario = Scenario::inbox().await;
     scenario.live_days(2).await;
@@ -126,26 +31,6 @@ async fn a_new_message_on_the_slow_path_locks_no_closed_partition() {
         scenario.admin.value::<String>(first).await,
         "inbox_2027_03_03"
     );
-}
-
-#[tokio::test]
-async fn columns_and_constraints_that_come_later_have_no_effect_on_the_guard() {
-    let scenario = Scenario::inbox().await;
-    let changes = "create table topics (name text primary key); insert into topics values ('test');
-        alter table inbox drop processed_at, add payload int not null default 0,
-            add check (topic = 'test'), add foreign key (topic) references topics;
-        alter table inbox alter payload drop default";
-    scenario.app.execute(changes).await;
-    for number in [2, 3] {
-        scenario.skip_days(9);
-        for (number, rows) in [(number, 1), (1, 0)] {
-            let claim = insert(number)
-                .replace("topic)", "topic, payload)")
-                .replace("'test'", "'test', 1");
-            assert_eq!(finish(snapshot(&scenario).await, &claim).await, Ok(rows));
-        }
-        assert_eq!(scenario.run().await.failures(), [""; 0]);
-    }
 }
 
 #[tokio::test]
@@ -187,7 +72,7 @@ async fn the_next_run_resets_a_damaged_sequence_or_filter() {
         scenario.app.execute(damage).await;
         if !damage.starts_with("drop") {
             assert_eq!(
-                finish(snapshot(&scenario).await, &insert(number * 10)).await,
+                finish(scenario.snapshot().await, &insert(number * 10)).await,
                 Ok(1)
             );
         }
@@ -215,25 +100,12 @@ async fn a_key_is_recognised_after_a_change_of_its_type() {
 }
 
 #[tokio::test]
-async fn a_check_of_one_partition_does_not_hide_an_invisible_row_from_the_trial_insert() {
+async fn the_time_zone_of_a_consumer_does_not_choose_the_partition() {
     let scenario = Scenario::inbox().await;
-    scenario
-        .app
-        .execute("alter table inbox_2027_03_01 add check (topic = 'test')")
-        .await;
-    let old = snapshot(&scenario).await;
-    assert_eq!(scenario.deliver(2).await, Ok(1));
-    scenario.skip_days(1);
+    let far_east = format!("set timezone = 'Pacific/Kiritimati'; {}", insert(2));
+    assert_eq!(attempt(&scenario.app, &far_east).await, Ok(1));
     assert_eq!(
-        finish(old, &insert(2).replace("test", "other")).await,
-        Err("23514".into())
+        attempt(&scenario.app, "table inbox_2027_03_01").await,
+        Ok(2)
     );
-}
-
-#[tokio::test]
-async fn a_partition_that_trial_inserts_do_not_know_takes_no_row() {
-    let scenario = Scenario::inbox().await;
-    let insert = "create table own partition of inbox for values from ('2030-01-01') to (maxvalue);
-                  insert into inbox values (gen_random_uuid(), '', null, '2030-01-01')";
-    assert_eq!(attempt(&scenario.app, insert).await, Err("IX002".into()));
 }

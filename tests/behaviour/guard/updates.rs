@@ -1,6 +1,9 @@
 //! The database refuses the updates and deletes that would go wrong on an inbox.
 
-use crate::support::scenario::{Scenario, attempt, attempt_on, commit, insert, message_id};
+use crate::support::{
+    consumer::code,
+    scenario::{Scenario, UUIDV7, attempt, attempt_on, commit, insert, message_id},
+};
 
 /// Messages 1 to 20 of yesterday with the topic `old`, and 21 to 40 of today.
 async fn two_days(flags: &[&str]) -> Scenario {
@@ -20,6 +23,24 @@ async fn two_days(flags: &[&str]) -> Scenario {
 
 const OLD: &str = "select ctid from inbox where topic = 'old' limit 5";
 
+/// Creates the table `mine`. An insert into it fires a trigger that runs the statement. With the
+/// timing `initially deferred`, that happens at the commit.
+fn create_trigger_sql(timing: &str, statement: &str) -> String {
+    format!(
+        "create temporary table mine ();
+         create function pg_temp.fire() returns trigger language plpgsql
+             as $fire$ begin {statement}; return null; end $fire$;
+         create constraint trigger fire after insert on mine {timing}
+             for each row execute function pg_temp.fire()"
+    )
+}
+
+/// Runs a statement in a trigger of the application, at the depth of the guard's own statements.
+fn in_trigger(statement: &str) -> String {
+    let trigger = create_trigger_sql("initially immediate", statement);
+    format!("{trigger}; insert into mine default values")
+}
+
 #[tokio::test]
 async fn a_statement_by_ctid_alone_is_refused_however_it_is_sent() {
     let delete = format!("delete from inbox where ctid in ({OLD})");
@@ -38,6 +59,7 @@ async fn a_statement_by_ctid_alone_is_refused_however_it_is_sent() {
             format!("set session_replication_role = replica; {delete}"),
             format!("set inboxd.guarded = 1; {delete}"),
             format!("do $$ begin {delete}; end $$"),
+            in_trigger(&delete),
             format!("do $$ begin execute replace($x${delete}$x$, 'x', 'x'); end $$"),
             format!(
                 "do $$ declare r int; begin for r in {delete} returning 1 loop end loop; end $$"
@@ -57,6 +79,38 @@ async fn a_statement_by_ctid_alone_is_refused_however_it_is_sent() {
         let error = scenario.app.psql(&delete).await.unwrap_err();
         assert!(error.contains("where (tableoid, ctid) in"), "{error}");
     }
+}
+
+#[tokio::test]
+async fn a_condition_on_inbox_day_does_not_excuse_a_statement_by_ctid_that_spans_partitions() {
+    let delete = format!("delete from inbox where ctid in ({OLD}) and inbox_day is not null");
+    let scenario = two_days(&[]).await;
+    assert_eq!(attempt(&scenario.app, &delete).await, Err("IX006".into()));
+
+    // In a UUIDv7 inbox, a column of that name says nothing about a row's partition.
+    let scenario = two_days(&[UUIDV7]).await;
+    let add = "alter table inbox add inbox_day date default current_date";
+    scenario.app.execute(add).await;
+    assert_eq!(attempt(&scenario.app, &delete).await, Err("IX006".into()));
+}
+
+#[tokio::test]
+async fn a_statement_by_ctid_works_while_only_one_partition_has_rows() {
+    let scenario = Scenario::inbox().await;
+    assert_eq!(scenario.deliver(2).await, Ok(1));
+    let delete = "delete from inbox where ctid in (select ctid from inbox)";
+    assert_eq!(attempt(&scenario.app, delete).await, Ok(2));
+}
+
+#[tokio::test]
+async fn the_check_of_an_update_runs_no_function_of_another_role_and_keeps_the_search_path() {
+    let scenario = Scenario::inbox().await;
+    assert_eq!(scenario.deliver(2).await, Ok(1));
+    let overload = "create function public.lower(name) returns text language plpgsql
+        as $$ begin raise 'called'; end $$";
+    scenario.admin.execute(overload).await;
+    let statements = "update inbox set topic = 'done'; table inbox";
+    assert_eq!(attempt(&scenario.app, statements).await, Ok(4));
 }
 
 #[tokio::test]
@@ -140,6 +194,7 @@ async fn only_the_guard_changes_inbox_day() {
         "set session_replication_role = replica; update inbox set inbox_day = created_at",
         "set session_replication_role = replica; update inbox set id = 2",
         "set inboxd.guarded = 1; update inbox set inbox_day = created_at",
+        &in_trigger("update public.inbox set inbox_day = inbox_day + 1"),
     ] {
         assert_eq!(
             attempt(&scenario.admin, statement).await,
@@ -149,6 +204,37 @@ async fn only_the_guard_changes_inbox_day() {
     }
     let same = "update inbox set (id, created_at, inbox_day) = (1, null, '2027-03-02')";
     assert_eq!(attempt(&scenario.app, same).await, Ok(1));
+}
+
+#[tokio::test]
+async fn a_consumer_cannot_change_inbox_day_by_posing_as_an_undo() {
+    let scenario = Scenario::inbox().await;
+    let role = "create role worker login; grant select, update on inbox to worker";
+    scenario.admin.execute(role).await;
+    let update = "set inboxd.guarded = undo; update inbox set inbox_day = inbox_day + 1";
+    let worker = scenario.admin.as_role("worker");
+    assert_eq!(attempt(&worker, update).await, Err("IX003".into()));
+}
+
+#[tokio::test]
+async fn a_client_cannot_change_the_key_by_posing_as_the_guard_an_undo_or_a_replication_worker() {
+    let scenario = Scenario::inbox().await;
+    let update = "update inbox set message_id = gen_random_uuid()";
+    for statement in [
+        format!("set inboxd.guarded = 1; {}", in_trigger(update)),
+        format!("set inboxd.guarded = undo; {update}"),
+    ] {
+        let result = attempt(&scenario.app, &statement).await;
+        assert_eq!(result, Err("IX003".into()), "{statement}");
+    }
+
+    // Like a worker, a session has no current query while it commits a prepared statement.
+    let mut session = scenario.app.connect().await;
+    let trigger = create_trigger_sql("initially deferred", update);
+    attempt_on(&mut session, &trigger).await.unwrap();
+    let fire = sqlx::query("insert into mine default values");
+    let result = fire.execute(&mut session).await;
+    assert_eq!(result.err().as_ref().map(code), Some("IX003".into()));
 }
 
 /// SECURITY.md trusts a consumer with this. An insert passes only with the key that it names.

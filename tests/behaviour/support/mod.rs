@@ -14,6 +14,7 @@ pub(crate) mod consumer;
 mod database;
 pub(crate) mod docs;
 pub(crate) mod filter;
+pub(crate) mod gate;
 pub(crate) mod inbox;
 pub(crate) mod indexes;
 mod pgbouncer;

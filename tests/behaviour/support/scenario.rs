@@ -77,6 +77,13 @@ impl Scenario {
         scenario
     }
 
+    /// An inbox on its second day. Message 1 is in a closed partition, which the filter covers.
+    pub(crate) async fn second_day() -> Self {
+        let scenario = Self::inbox().await;
+        scenario.live_days(1).await;
+        scenario
+    }
+
     /// An inbox whose next run creates one partition and removes the first.
     pub(crate) async fn first_partition_due() -> Self {
         let scenario = Self::inbox().await;
@@ -240,6 +247,12 @@ impl Scenario {
         connection
     }
 
+    /// A REPEATABLE READ transaction of `app` that has taken its snapshot.
+    pub(crate) async fn snapshot(&self) -> PgConnection {
+        self.open_transaction("set transaction isolation level repeatable read; select")
+            .await
+    }
+
     /// Waits until a run has begun to close yesterday.
     pub(crate) async fn wait_for_closing(&self) {
         let today = self.server.clock.now().date_naive();
@@ -284,6 +297,15 @@ pub(crate) fn insert_id(id: Uuid) -> String {
     format!("insert into inbox (message_id, topic) values ('{id}', 'test') on conflict do nothing")
 }
 
+/// An insert that names its day, which is this many days after today.
+pub(crate) fn insert_on_day(number: u32, days: i32) -> String {
+    format!(
+        "insert into public.inbox (message_id, topic, inbox_day)
+         values ('{}', 'test', current_date + {days}) on conflict do nothing",
+        message_id(number)
+    )
+}
+
 /// Creates the event trigger `refuse`, which fails a command such as `create table`.
 pub(crate) fn refuse_sql(command: &str) -> String {
     format!(
@@ -315,4 +337,9 @@ pub(crate) async fn commit(mut transaction: PgConnection) {
         .execute(&mut transaction)
         .await
         .unwrap();
+}
+
+/// Ends a transaction with a statement. Returns the number of rows, or the SQLSTATE.
+pub(crate) async fn finish(mut transaction: PgConnection, sql: &str) -> Result<u64, String> {
+    attempt_on(&mut transaction, &format!("{sql}; commit")).await
 }
