@@ -172,6 +172,7 @@ mod tests {
     use crate::service::{
         fixtures::*,
         inbox::{Loosening, Safeguards, Settings, TableObject},
+        plan::expiry_after_hold,
     };
 
     /// Stores the expiry of partition 18, as an earlier run would have.
@@ -270,12 +271,25 @@ mod tests {
 
     #[test]
     fn a_hold_starts_the_delay_again() {
-        let facts = due(Facts::guarded()).with(|facts| facts.hold(18));
-        let inbox = facts.inbox();
-        assert_eq!(
-            expiry(&inbox.partitions[0], inbox.removal_rules(), at(23, 0)),
-            None
-        );
+        let mut facts = due(Facts::guarded());
+        let now = facts.conditions.now;
+        let removal_of_18 = |facts: &Facts| {
+            let inbox = facts.inbox();
+            removal_at(&inbox.partitions[0], inbox.removal_rules(), now)
+        };
+        assert_eq!(removal_of_18(&facts), Some(now));
+
+        let without_hold = facts.partition(18).comment.clone();
+        facts.hold(18);
+        assert_eq!(removal_of_18(&facts), None);
+        let held = facts.inbox();
+        let rules = held.removal_rules();
+        assert_eq!(expiry(&held.partitions[0], rules, now), None);
+
+        // This is what `inboxd release` stores.
+        facts.row(18).expiry = expiry_after_hold(&held.partitions[0], rules, Some(now));
+        facts.partition(18).comment = without_hold;
+        assert_eq!(removal_of_18(&facts), Some(now + 24 * HOUR));
     }
 
     #[test]

@@ -103,6 +103,10 @@ async fn a_missing_key_is_asked_for_together_with_a_missing_retention() {
 async fn a_function_with_a_statement_that_would_break_stops_the_adoption_although_it_is_idle() {
     let scenario = Scenario::empty().await;
     scenario.app.execute(TABLE).await;
+    // In inboxd's session, this default would take the backslashes out of its patterns.
+    let escapes = "do $$ begin alter role app set standard_conforming_strings = off;
+        exception when feature_not_supported then end $$  -- from PostgreSQL 19 on";
+    scenario.admin.execute(escapes).await;
     let upsert = "insert into inbox values (gen_random_uuid()) on conflict (message_id) \
         do update set topic = null";
     let filler = "perform 1;\n".repeat(500);

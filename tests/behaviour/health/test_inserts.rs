@@ -256,3 +256,19 @@ async fn a_full_disk_for_temporary_files_is_a_warning_that_hides_no_accepted_dup
     assert_eq!(problems, ["inbox: duplicates are not recognised"]);
     traffic.stop().await;
 }
+
+#[tokio::test]
+async fn the_test_insert_leaves_nothing_that_a_trigger_has_written() {
+    let scenario = Scenario::inbox().await;
+    let audit = "create table audit (id serial);
+        create function audit() returns trigger language plpgsql
+            as 'begin insert into public.audit default values; return null; end';
+        create trigger audit after insert on inbox execute function audit()";
+    scenario.app.execute(audit).await;
+    scenario.problems().await;
+
+    let has_fired = "select is_called from audit_id_seq";
+    assert!(scenario.app.value::<bool>(has_fired).await);
+    let rows = "select count(*) from audit";
+    assert_eq!(scenario.app.value::<i64>(rows).await, 0);
+}

@@ -4,6 +4,7 @@
 //! `support/comparison.rs` describes the format of the `.sql` files.
 
 mod dumps;
+mod dumps_in_progress;
 mod foreign_keys;
 mod partition_properties;
 mod replication;

@@ -1,7 +1,7 @@
 //! Dumps, restores and `pg_upgrade`. The dump is taken while consumers work.
 
 use super::*;
-use crate::support::scenario::attempt;
+use crate::support::scenario::{attempt, insert_on_day};
 
 /// How `$DB` is dumped, and how that is restored into the empty database `$TARGET`.
 const INTO_ANOTHER_DATABASE: [(&str, &str); 9] = [
@@ -131,16 +131,17 @@ async fn the_data_of_a_restore_needs_no_lock_for_each_message() {
 
 #[tokio::test]
 async fn a_consumer_cannot_pass_as_a_restore() {
-    let scenario = three_days(Scenario::empty().await).await;
+    let scenario = Scenario::second_day().await;
     let role = "create role worker login; grant insert on inbox to worker";
     scenario.admin.execute(role).await;
+    // Only a row that names a day other than the default could pass.
     let insert = format!(
         "set check_function_bodies = off;
          do $$ begin perform set_config('search_path', '', false); end $$; {}",
-        usual_claim(1).replace("inbox", "public.inbox")
+        insert_on_day(1, 1)
     );
     let worker = scenario.admin.as_role("worker");
-    assert_eq!(attempt(&worker, &insert).await, Err("23505".into()));
+    assert_eq!(attempt(&worker, &insert).await, Ok(0));
 }
 
 #[tokio::test]

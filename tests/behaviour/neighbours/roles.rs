@@ -2,7 +2,7 @@
 
 use crate::support::{
     Database, database, docs, inboxd,
-    scenario::{FIRST_DAY, FIRST_PARTITION, Scenario, attempt, insert, message_id},
+    scenario::{FIRST_DAY, FIRST_PARTITION, Scenario, attempt, attempt_on, insert, message_id},
 };
 
 const ROLES: &str = include_str!("../../../deploy/roles.sql");
@@ -98,16 +98,21 @@ async fn the_guard_resolves_no_name_to_an_object_of_a_consumer() {
 
 #[tokio::test]
 async fn the_guard_leaves_the_settings_of_a_consumer_as_they_were() {
-    let scenario = Scenario::inbox().await;
-    scenario.live_days(1).await;
+    let scenario = Scenario::second_day().await;
+    let orders = "create table orders as select 1 as id; create policy mine on orders using (true);
+        alter table orders enable row level security, force row level security";
+    scenario.app.execute(orders).await;
     let duplicate = format!("set local search_path = mine, public; {}", insert(1));
     let mut transaction = scenario.open_transaction(&duplicate).await;
-    let query = "select current_setting('search_path'), current_setting('enable_seqscan')";
-    let settings: (String, String) = sqlx::query_as(query)
+
+    assert_eq!(attempt_on(&mut transaction, "table orders").await, Ok(1));
+    let query = "select current_setting('search_path'), current_setting('enable_seqscan'),
+        current_setting('inboxd.guarded')";
+    let settings: (String, String, String) = sqlx::query_as(query)
         .fetch_one(&mut transaction)
         .await
         .unwrap();
-    assert_eq!(settings, ("mine, public".into(), "on".into()));
+    assert_eq!(settings, ("mine, public".into(), "on".into(), "".into()));
 }
 
 #[tokio::test]
@@ -177,8 +182,15 @@ async fn code_of_the_owner_never_runs_with_the_rights_of_the_caller() {
         end $$;
         create function folded() returns boolean immutable language plpgsql
             as 'begin return public.trap(); end';
-        create function fire() returns trigger language plpgsql
-            as 'begin perform public.trap(); return null; end';
+        create function fire() returns trigger language plpgsql as $$ begin
+            perform public.trap();
+            -- Both of these outlast the statement.
+            execute format('declare %I cursor with hold for select public.trap()', random());
+            set search_path = public, pg_catalog;
+            return null;
+        end $$;
+        create function pg_my_temp_schema() returns oid language sql
+            return case when public.trap() then pg_catalog.pg_my_temp_schema() end;
         create trigger trap before insert or delete on inbox execute function fire();
         create constraint trigger trap after insert on inboxd.runs initially deferred
             for each row execute function fire();
@@ -313,6 +325,26 @@ async fn our_objects_do_not_take_the_surrounding_privileges() {
         [""; 0],
         "partitions have no policies"
     );
+}
+
+/// A later step would correct the new object, but other roles could use it until then.
+#[tokio::test]
+async fn no_object_has_the_surrounding_privileges_even_for_a_moment() {
+    let scenario = Scenario::empty().await;
+    let surroundings = "create role other;
+        alter default privileges for role app grant update on tables to other;
+        alter default privileges for role app grant update on sequences to other";
+    scenario.admin.execute(surroundings).await;
+    let init = scenario.ok(&["init", "--json"]).await;
+    assert_eq!(init.done("set_privileges"), [""; 0]);
+
+    let protect = "alter table inbox enable row level security";
+    scenario.app.execute(protect).await;
+    scenario.run().await;
+    scenario.skip_days(1);
+    let night = scenario.run().await;
+    assert_eq!(night.done("set_privileges"), [""; 0]);
+    assert_eq!(night.done("adjust"), [""; 0]);
 }
 
 #[tokio::test]

@@ -7,7 +7,7 @@ use sqlx::PgConnection;
 
 use crate::support::{
     Program, Server,
-    scenario::{Scenario, attempt_on, commit},
+    scenario::{Scenario, UUIDV7, attempt_on, commit},
 };
 
 const UPDATE_ORDER: &str = "update orders set note = 'changed' where id = 1";
@@ -52,9 +52,76 @@ async fn a_run_does_not_queue_behind_an_idle_transaction_and_the_status_names_it
     assert_eq!(failed_waits(&scenario), 0);
     let problems = run.json()["status"]["problems"].to_string();
     assert!(problems.contains(&format!("Session {pid} ")), "{problems}");
+    // Today and the next four days still have their partitions.
+    assert!(problems.contains("Once the partitions that"), "{problems}");
 
     commit(idle).await;
     assert_eq!(scenario.run().await.done("create").len(), 3);
+}
+
+/// Fails if the next run waits in vain behind an old transaction, or has no step that would.
+async fn assert_no_queueing(scenario: &Scenario, statement: &str, case: &str) {
+    let idle = scenario.open_transaction(statement).await;
+    scenario.server.clock.step(TimeDelta::seconds(11));
+    let waits_before = failed_waits(scenario);
+    let run = scenario.inboxd_as("postgres", &["run", "--json"]);
+    let run = run.config("schedule.lock_timeout = '10s'").run().await;
+    assert_eq!(failed_waits(scenario), waits_before, "{case}");
+    assert_ne!(run.failures(), [""; 0], "{case}");
+    commit(idle).await;
+}
+
+#[tokio::test]
+async fn no_repair_queues_behind_an_idle_transaction() {
+    let scenario = Scenario::inbox().await;
+    for damage in [
+        "alter table inbox disable trigger inboxd_key",
+        "drop trigger inboxd_delete on inbox",
+        "drop trigger inboxd_change on inbox_2027_03_01",
+        "alter table inbox_2027_03_01 enable row level security",
+        "alter table inbox_2027_03_01 drop constraint inbox_2027_03_01_pkey",
+    ] {
+        scenario.app.execute(damage).await;
+        assert_no_queueing(&scenario, "lock inbox in row exclusive mode", damage).await;
+        scenario.run().await;
+    }
+}
+
+#[tokio::test]
+#[ignore = "slow"]
+async fn no_step_of_a_removal_queues_behind_an_idle_transaction() {
+    let scenario = Scenario::inbox_with(&[UUIDV7, "--retention=1d", "--removal-delay=0s"]).await;
+    // No new partition is due, and one has expired.
+    scenario.ok(&["policy", "--ahead=1"]).await;
+    scenario.skip_days(1);
+    // This check rules out a concurrent detach by a role other than the owner.
+    let check = "create function valid() returns boolean language plpgsql
+        as 'begin return true; end'; alter table inbox add check (valid())";
+    scenario.app.execute(check).await;
+    assert_no_queueing(&scenario, "table inbox", "a plain detach").await;
+
+    let orders = "drop function valid cascade; create table orders (id int primary key, note text);
+        alter table inbox add order_id int references orders";
+    scenario.app.execute(orders).await;
+    assert_no_queueing(&scenario, UPDATE_ORDER, "a concurrent detach").await;
+
+    let reader = scenario.open_transaction("table inbox").await;
+    scenario.run().await;
+    commit(reader).await;
+    assert_no_queueing(&scenario, UPDATE_ORDER, "a pending detach").await;
+
+    let finalize = "alter table inbox detach partition inbox_2027_02_28 finalize";
+    scenario.app.execute(finalize).await;
+    assert_no_queueing(&scenario, "table orders", "a drop").await;
+}
+
+#[tokio::test]
+async fn no_attach_queues_behind_an_idle_reader_of_the_default_partition() {
+    let scenario = Scenario::inbox_with(&[UUIDV7]).await;
+    let default = "create table backlog partition of inbox default";
+    scenario.app.execute(default).await;
+    scenario.skip_days(1);
+    assert_no_queueing(&scenario, "table inbox", default).await;
 }
 
 #[tokio::test]

@@ -15,6 +15,7 @@ mod keeping_data;
 mod overdue;
 mod policies;
 mod policy_changes;
+mod removal_races;
 mod renames;
 mod repair;
 mod runs;

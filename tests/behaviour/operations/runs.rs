@@ -44,15 +44,16 @@ async fn eight_instances_that_start_at_once_create_every_partition_once() {
 async fn count_blocked_inserts(database: &Database, stop: &CancellationToken) -> i64 {
     let mut blocked = 0;
     while !stop.is_cancelled() {
-        let insert = sqlx::query(INSERT).execute(&database.pool);
+        // The count can miss a wait, but a long one makes the insert fail.
+        let insert = format!("set local lock_timeout = '1s'; {INSERT}");
+        let insert = database.execute(&insert);
         let waiting = database.value::<i64>(
             "select count(*)
              from pg_stat_activity waiting, unnest(pg_blocking_pids(waiting.pid)) blocker
              join pg_stat_activity blocking on blocking.pid = blocker
-             where waiting.query like 'insert into%' and blocking.application_name = 'inboxd'",
+             where waiting.query like '%insert into%' and blocking.application_name = 'inboxd'",
         );
-        let (insert, waiting) = tokio::join!(insert, waiting);
-        insert.unwrap();
+        let ((), waiting) = tokio::join!(insert, waiting);
         blocked += waiting;
     }
     blocked
@@ -147,7 +148,13 @@ async fn a_partition_without_the_marker_is_never_removed() {
         .app
         .execute(&format!("comment on table {FIRST_PARTITION} is 'mine'"))
         .await;
-    scenario.live_days(2).await;
+    // The trigger that notes a truncation must not write a marker.
+    let truncate = format!("truncate {FIRST_PARTITION}");
+    scenario.app.execute(&truncate).await;
+    for _ in 0..3 {
+        scenario.skip_days(1);
+        scenario.inboxd(&["run"]).run().await;
+    }
     assert!(scenario.is_attached(FIRST_PARTITION).await);
 }
 
@@ -241,6 +248,8 @@ async fn odd_settings_of_the_role_change_nothing() {
         "default_transaction_isolation = serializable",
         "exit_on_error = on",
         "array_nulls = off",
+        "quote_all_identifiers = on",
+        "default_tablespace = pg_global",
     ] {
         scenario
             .admin
@@ -254,6 +263,24 @@ async fn odd_settings_of_the_role_change_nothing() {
     assert_eq!(scenario.run().await.steps(), [""; 0]);
     let worker = scenario.admin.as_role("worker");
     assert_eq!(attempt(&worker, &insert(1)).await, Ok(1));
+    scenario.skip_days(1);
+    assert_eq!(scenario.run().await.failures(), [""; 0]);
+    assert_eq!(attempt(&worker, &insert(1)).await, Ok(0));
+}
+
+#[tokio::test]
+async fn the_guard_is_repaired_while_a_synchronous_standby_is_missing() {
+    let scenario = Scenario::second_day().await;
+    let disable = "alter table inbox disable trigger inboxd_guard";
+    scenario.app.execute(disable).await;
+    let require = "alter system set synchronous_standby_names = 'missing'";
+    scenario.admin.execute(require).await;
+    scenario.server.stop();
+    scenario.server.resume();
+
+    scenario.inboxd(&["run"]).run().await;
+    let duplicate = format!("begin; {}; rollback", insert(1));
+    assert_eq!(attempt(&scenario.app, &duplicate).await, Ok(0));
 }
 
 #[tokio::test]
@@ -287,33 +314,4 @@ async fn new_partitions_have_the_tablespace_and_the_replica_identity_of_the_inbo
                left join pg_tablespace on pg_tablespace.oid = reltablespace
                where relname = 'inbox_2027_03_09'";
     assert_eq!(scenario.app.value::<String>(properties).await, "fast f");
-}
-
-/// The leader of a parallel dump locks its tables, and each worker locks one again with `nowait`.
-/// No worker locks a partition that the run creates, whose lock lasts until just after its commit.
-#[tokio::test]
-#[ignore = "slow"]
-async fn a_run_never_queues_for_a_table_that_a_dump_has_locked() {
-    for (application, tables) in [("pg_dump", "^inbox"), ("other", "_filter_|03_01$")] {
-        let scenario = Scenario::first_partition_due().await;
-        let names = format!(
-            "select string_agg('only ' || oid::regclass::text, ', ') from pg_class
-             where relname ~ '{tables}' and relkind in ('r', 'p')"
-        );
-        let lock = format!(
-            "lock {} in access share mode",
-            scenario.app.value::<String>(&names).await
-        );
-        let leader = scenario
-            .open_transaction(&format!("set application_name = {application}; {lock}"))
-            .await;
-        let run = scenario.run_beside(&format!("{lock} nowait")).await;
-        assert_eq!(
-            (run.done("drop").len(), run.done("filter").len()),
-            (0, 1),
-            "{run:?}"
-        );
-        commit(leader).await;
-        assert_eq!(scenario.run().await.done("drop"), [FIRST_PARTITION]);
-    }
 }

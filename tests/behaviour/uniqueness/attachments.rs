@@ -5,19 +5,13 @@ use serde_json::Value;
 
 use crate::support::{
     eventually,
-    scenario::{FIRST_PARTITION, Scenario, attempt, commit, message_id},
+    gate::{StoppedRun, start_command},
+    scenario::{FIRST_PARTITION, Scenario, attempt, commit, insert, message_id},
 };
 
 const TOMORROW: &str = "inbox_2027_03_03";
 const ATTACH_TOMORROW: &str = "alter table inbox attach partition inbox_2027_03_03
     for values from ('2027-03-03Z') to ('2027-03-04Z')";
-
-/// An inbox on its second day, whose guard has a filter.
-async fn second_day() -> Scenario {
-    let scenario = Scenario::inbox().await;
-    scenario.live_days(1).await;
-    scenario
-}
 
 /// Detaches a partition, and inserts message 2 into it.
 fn detach_and_load(partition: &str, day: &str) -> String {
@@ -32,7 +26,7 @@ fn detach_and_load(partition: &str, day: &str) -> String {
 #[ignore = "slow"]
 async fn rows_that_were_loaded_into_tomorrow_are_detected_whoever_attaches_it_again() {
     for is_attached_by_hand in [true, false] {
-        let scenario = second_day().await;
+        let scenario = Scenario::second_day().await;
         let load = detach_and_load(TOMORROW, "2027-03-03");
         scenario.app.execute(&load).await;
         if is_attached_by_hand {
@@ -49,8 +43,76 @@ async fn rows_that_were_loaded_into_tomorrow_are_detected_whoever_attaches_it_ag
 }
 
 #[tokio::test]
+async fn rows_that_were_loaded_into_a_closed_partition_are_detected_after_a_run_has_attached_it() {
+    let scenario = Scenario::second_day().await;
+    let load = detach_and_load(FIRST_PARTITION, "2027-03-01");
+    scenario.app.execute(&load).await;
+    assert_eq!(scenario.run().await.done("attach"), [FIRST_PARTITION]);
+    assert_eq!(scenario.deliver(2).await, Ok(0));
+}
+
+/// Adds message 2 to the first partition while that is detached.
+fn load_first_partition_by_hand() -> String {
+    format!(
+        "{}; alter table inbox attach partition {FIRST_PARTITION}
+             for values from ('2027-03-01Z') to ('2027-03-02Z')",
+        detach_and_load(FIRST_PARTITION, "2027-03-01")
+    )
+}
+
+#[tokio::test]
+async fn no_step_vouches_for_a_partition_that_was_attached_after_the_plan_was_made() {
+    let record_empty_partition = format!(
+        "grant select on inbox to pg_monitor;
+         alter table inbox detach partition {TOMORROW}; {ATTACH_TOMORROW}"
+    );
+    // Each change makes a step due that writes the record of checked attachments.
+    for change in [
+        "drop table inbox_2027_03_09",
+        &record_empty_partition,
+        "revoke execute on function inbox_day from public",
+    ] {
+        let scenario = Scenario::second_day().await;
+        scenario.app.execute(change).await;
+        let run = StoppedRun::before_ddl(&scenario, "true").await;
+        assert_eq!(scenario.deliver(2).await, Ok(1));
+        scenario.app.execute(&load_first_partition_by_hand()).await;
+        run.finish().await;
+        let problems = scenario.problems().await;
+        assert_eq!(
+            problems,
+            ["inbox: 1 message was accepted twice"],
+            "{change}"
+        );
+    }
+}
+
+#[tokio::test]
+async fn a_row_that_enters_an_empty_detached_partition_while_the_attach_waits_is_found() {
+    let scenario = Scenario::empty().await;
+    scenario.ok(&["init"]).await;
+    scenario.live_days(1).await;
+    // The test insert tries this message, and so cannot find the other for the guard.
+    assert_eq!(scenario.deliver(1).await, Ok(1));
+    scenario.live_days(1).await;
+    let detach = format!("alter table inbox detach partition {FIRST_PARTITION}");
+    scenario.app.execute(&detach).await;
+
+    let load = format!(
+        "lock {FIRST_PARTITION} in share update exclusive mode;
+         insert into {FIRST_PARTITION} values ('{}', 'test', null, '2027-03-01')",
+        message_id(2)
+    );
+    let load = scenario.open_transaction(&load).await;
+    let run = start_command(&scenario, scenario.inboxd(&["run"])).await;
+    commit(load).await;
+    run.await.unwrap();
+    assert_eq!(scenario.deliver(2).await, Ok(0));
+}
+
+#[tokio::test]
 async fn a_partition_that_comes_back_empty_causes_neither_an_alarm_nor_a_rebuild() {
-    let scenario = second_day().await;
+    let scenario = Scenario::second_day().await;
     let reattach = format!("alter table inbox detach partition {TOMORROW}; {ATTACH_TOMORROW}");
     scenario.app.execute(&reattach).await;
     assert_eq!(scenario.problems().await, [""; 0]);
@@ -106,7 +168,7 @@ async fn rows_that_are_attached_beneath_an_adopted_partitioned_table_are_detecte
 #[tokio::test]
 #[ignore = "slow"]
 async fn a_message_that_is_processed_twice_while_the_run_waits_for_a_writer_is_reported() {
-    let scenario = second_day().await;
+    let scenario = Scenario::second_day().await;
     scenario.ok(&["policy", "--ahead=2"]).await;
     scenario.skip_days(1);
     // The closing waits for this writer, which does not block a detach.
@@ -115,12 +177,7 @@ async fn a_message_that_is_processed_twice_while_the_run_waits_for_a_writer_is_r
 
     let meanwhile = async {
         scenario.wait_for_closing().await;
-        let reattach = format!(
-            "{}; alter table inbox attach partition {FIRST_PARTITION}
-                 for values from ('2027-03-01Z') to ('2027-03-02Z')",
-            detach_and_load(FIRST_PARTITION, "2027-03-01")
-        );
-        scenario.app.execute(&reattach).await;
+        scenario.app.execute(&load_first_partition_by_hand()).await;
         assert_eq!(scenario.deliver(2).await, Ok(1));
         commit(writer).await;
     };
@@ -134,8 +191,22 @@ async fn a_message_that_is_processed_twice_while_the_run_waits_for_a_writer_is_r
 
 #[tokio::test]
 #[ignore = "slow"]
+async fn a_message_that_is_processed_twice_by_a_transaction_that_outlasts_the_run_is_reported() {
+    let scenario = Scenario::second_day().await;
+    scenario.app.execute(&load_first_partition_by_hand()).await;
+    let writer = scenario.open_transaction(&insert(2)).await;
+    scenario.inboxd(&["run"]).run().await;
+    commit(writer).await;
+
+    scenario.inboxd(&["run"]).run().await;
+    let problems = scenario.problems().await;
+    assert_eq!(problems, ["inbox: 1 message was accepted twice"]);
+}
+
+#[tokio::test]
+#[ignore = "slow"]
 async fn a_partition_that_was_seen_unlogged_leaves_a_deduplication_gap_in_the_history() {
-    let scenario = second_day().await;
+    let scenario = Scenario::second_day().await;
     let set = |persistence| format!("alter table {FIRST_PARTITION} set {persistence}");
     scenario.app.execute(&set("unlogged")).await;
     scenario.inboxd(&["run"]).run().await;

@@ -87,11 +87,14 @@ async fn a_renamed_inbox_searches_its_own_partitions_and_not_those_of_its_succes
 async fn a_table_with_the_name_of_a_filter_is_left_alone() {
     let scenario = Scenario::empty().await;
     let tables = "create schema inboxd_partitions
-        create table inbox_filter_1 () create table inbox_filter_3 ()";
+        create table inbox_filter () create table inbox_filter_1 () create table inbox_filter_3 ()";
     scenario.app.execute(tables).await;
     scenario.ok(&["init"]).await;
     assert_eq!(scenario.deliver(1).await, Ok(1));
-    scenario.live_days(4).await;
+    for _ in 0..4 {
+        scenario.skip_days(1);
+        assert_eq!(scenario.run().await.done("filter"), ["inbox"]);
+    }
     assert!(scenario.exists("inbox_filter_1").await && scenario.exists("inbox_filter_3").await);
     assert_eq!(scenario.deliver(1).await, Ok(0));
 }
@@ -271,4 +274,19 @@ async fn a_policy_that_cannot_be_stored_stops_no_repair() {
         .inboxd(&["run", "--json"])
         .env("INBOXD_CONSUMER_ROLES", "typo");
     assert_eq!(run.run().await.done("repair_change_trigger"), ["inbox"]);
+}
+
+#[tokio::test]
+async fn a_key_that_may_be_null_is_not_restored_as_a_primary_key() {
+    let scenario = Scenario::empty().await;
+    let table = "create table inbox (message_id uuid unique, topic text)";
+    scenario.app.execute(table).await;
+    scenario.ok(&["adopt", "--inbox=inbox", "--yes"]).await;
+    scenario.live_days(2).await;
+    let damage = "alter table inbox_2027_03_03 drop constraint inbox_2027_03_03_message_id_key";
+    scenario.app.execute(damage).await;
+    assert_eq!(scenario.run().await.done("restore_key").len(), 1);
+
+    let without_key = "insert into inbox default values";
+    assert_eq!(attempt(&scenario.app, without_key).await, Ok(1));
 }
