@@ -7,10 +7,13 @@
 //! 4. After an outage, or an error that may be one, the caller pauses before it retries. That uses
 //!    up no attempt either.
 //!
-//! `Inbox::process` itself retries only conflicts, and leaves the rest to its caller. A broker's
-//! consumer retries up to the limits in `broker/retrying/retry_limits.rs`, and stops at wrong
-//! settings. While every message fails, it also retries a rejection that is not from
-//! `Failure::reject`.
+//! `Inbox::process` itself retries only conflicts, and returns all other errors to its caller. A
+//! broker's consumer applies all four rules, within the limits of
+//! `broker/retrying/retry_limits.rs`, and with two exceptions:
+//!
+//! - If the error shows that its settings are wrong, the consumer stops instead of retrying.
+//! - While every message fails, it retries a message that the library has rejected, because a
+//!   changed inbox rejects all messages alike. A handler's `Failure::reject` is always final.
 
 use super::kind::ErrorKind;
 

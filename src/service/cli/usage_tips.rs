@@ -51,7 +51,7 @@ const GUESSES: &[(&[&str], &str)] = &[
     ),
     (
         &["schedule", "cron", "--schedule", "--cron"],
-        "set the schedule with INBOXD_SCHEDULE__CRON='0 */6 * * *', and restart the service. \
+        "set the schedule with INBOXD_SCHEDULE__CRON='25 */6 * * *', and restart the service. \
          `inboxd status` shows the last run, and the web UI also shows the next one",
     ),
     (
