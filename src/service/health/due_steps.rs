@@ -28,8 +28,9 @@ const TIME_FOR_NEW_PARTITION: TimeDelta = TimeDelta::minutes(15);
 /// Indexes of up to this size stay in memory, and a run adds them to the filter within a moment.
 const SMALL_INDEXES_BYTES: i64 = 8_000_000;
 
-const LAST_PARTITION_GROWS: &str = "Inserts continue to work. Once the partitions that accept \
-    inserts have run out, all new messages go into the last of them, which then keeps growing.";
+const LAST_PARTITION_GROWS: &str = "Inserts continue to work. Once the day of the last partition \
+    that accepts inserts has ended, new messages still go into that partition, which keeps \
+    growing.";
 const MESSAGES_UNAFFECTED: &str = "Messages are not affected.";
 const NONE_FOR_TODAY: &str = "no partition for today";
 const REMOVE_CAUSE: &str = "Fix the cause of the error. The next maintenance run will try again.";

@@ -103,10 +103,6 @@ async fn a_missing_key_is_asked_for_together_with_a_missing_retention() {
 async fn a_function_with_a_statement_that_would_break_stops_the_adoption_although_it_is_idle() {
     let scenario = Scenario::empty().await;
     scenario.app.execute(TABLE).await;
-    // In inboxd's session, this default would take the backslashes out of its patterns.
-    let escapes = "do $$ begin alter role app set standard_conforming_strings = off;
-        exception when feature_not_supported then end $$  -- from PostgreSQL 19 on";
-    scenario.admin.execute(escapes).await;
     let upsert = "insert into inbox values (gen_random_uuid()) on conflict (message_id) \
         do update set topic = null";
     let filler = "perform 1;\n".repeat(500);
@@ -245,4 +241,22 @@ async fn a_trigger_that_stamps_updates_is_accepted_once_it_lists_its_columns() {
     assert!(!scenario.app.value::<bool>(is_stamped).await);
     scenario.app.execute("update inbox set topic = ''").await;
     assert!(scenario.app.value::<bool>(is_stamped).await);
+}
+
+/// That setting would take the backslashes out of the patterns in inboxd's SQL.
+#[tokio::test]
+async fn a_statement_that_would_break_is_found_although_the_role_has_non_standard_strings() {
+    let scenario = Scenario::empty().await;
+    let setup = format!(
+        "{TABLE};
+         create function claim() returns void language sql
+             as 'insert into inbox values (gen_random_uuid()) on conflict (message_id) do nothing';
+         do $$ begin
+             alter role app set standard_conforming_strings = off;
+         exception when feature_not_supported then  -- from PostgreSQL 19 on
+         end $$"
+    );
+    scenario.app.execute(&setup).await;
+    let output = adopt(&scenario, &["--dry-run"]).await;
+    output.fails(1, "the function public.claim() contains");
 }

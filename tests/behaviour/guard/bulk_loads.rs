@@ -4,7 +4,9 @@ use crate::support::{
     Server,
     consumer::ISOLATION_LEVELS,
     eventually,
-    scenario::{Scenario, attempt, attempt_on, insert, insert_on_day, message_id},
+    scenario::{
+        Scenario, attempt, attempt_and_roll_back, attempt_on, insert, insert_on_day, message_id,
+    },
 };
 
 const AS_REPLICA: &str = "set session_replication_role = replica";
@@ -50,8 +52,9 @@ async fn a_plain_insert_is_checked_in_the_session_of_a_replica_or_of_a_restore()
 async fn a_row_with_its_own_day_is_checked_if_the_owner_has_only_one_setting_of_a_restore() {
     let scenario = Scenario::inbox().await;
     for setting in [SKIP_BODIES, EMPTY_PATH] {
-        let duplicate = format!("begin; {setting}; {}; rollback", insert_on_day(1, 1));
-        assert_eq!(attempt(&scenario.app, &duplicate).await, Ok(0), "{setting}");
+        let duplicate = format!("{setting}; {}", insert_on_day(1, 1));
+        let result = attempt_and_roll_back(&scenario.app, &duplicate).await;
+        assert_eq!(result, Ok(0), "{setting}");
     }
 }
 
@@ -144,6 +147,7 @@ async fn no_trigger_stops_the_replication_into_a_read_only_inbox() {
         publisher.url
     );
     scenario.admin.execute(&subscribe).await;
+    let start_of_log = scenario.server.log().len();
 
     let rows = "select coalesce(string_agg(message_id::text, ' '), '') from inbox";
     for change in [
@@ -154,7 +158,7 @@ async fn no_trigger_stops_the_replication_into_a_read_only_inbox() {
         publisher.execute(change).await;
         let published: String = publisher.value(rows).await;
         eventually(change, async || {
-            let log = scenario.server.log();
+            let log = scenario.server.log().split_off(start_of_log);
             assert!(!log.contains("ERROR:"), "{log}");
             (scenario.admin.value::<String>(rows).await == published).then_some(())
         })

@@ -3,7 +3,7 @@
 
 use crate::support::{
     Server, eventually,
-    scenario::{Scenario, UUIDV7},
+    scenario::{FORCE_PLAIN_DETACH, Scenario, UUIDV7},
 };
 
 const PROMISED_MS: u32 = 100;
@@ -110,23 +110,21 @@ async fn the_waits_of_an_attach_or_a_detach_for_all_its_locks_add_up_to_the_prom
     let log_lock_timeout = "
         create function log_timeout() returns event_trigger language plpgsql as $$ begin
           if current_query() ~ '(at|de)tach partition' then
-            raise log 'timeout of a blocking command: % ms',
-              (select setting from pg_settings where name = 'lock_timeout');
+            raise log 'timeout of a blocking command: % ms, %',
+              (select setting from pg_settings where name = 'lock_timeout'),
+              substring(current_query() from '(..tach) partition');
           end if;
         end $$;
         create event trigger log_timeout on ddl_command_start execute function log_timeout()";
     let foreign_keys = "do $$ begin for n in 1 .. 11 loop execute format(
         'create table t%1$s (id int primary key); alter table inbox add c%1$s int references t%1$s',
         n); end loop; end $$";
-    // This check rules out a concurrent detach by a role other than the owner.
-    let check = "create function valid() returns boolean language plpgsql
-        as 'begin return true; end'; alter table inbox add check (valid())";
 
     for (change, locks, setting) in [
         ("create table backlog partition of inbox default", 1, "80ms"),
-        (check, 1, "80ms"),
+        (FORCE_PLAIN_DETACH, 1, "80ms"),
         (foreign_keys, 11, "80ms"),
-        // The share of each lock is rounded up, because zero would mean no limit.
+        // Each lock gets at least 1 ms, because zero would mean no limit.
         (foreign_keys, 11, "10ms"),
     ] {
         let scenario = Scenario::empty().await;
@@ -143,7 +141,10 @@ async fn the_waits_of_an_attach_or_a_detach_for_all_its_locks_add_up_to_the_prom
 
         let log = scenario.server.log();
         let mut requests = blocking_commands(&log);
-        assert_ne!(requests, [], "{change}");
+        for command in ["attach", "detach"] {
+            let was_sent = requests.iter().any(|(_, text)| text.ends_with(command));
+            assert!(was_sent, "{command} after {change}");
+        }
         requests.retain(|(timeout, _)| !(1..=PROMISED_MS).contains(&(timeout * locks)));
         assert_eq!(requests, [], "{change}");
     }

@@ -196,5 +196,7 @@ async fn finalizing_a_detach_does_not_block_an_insert_that_searches_all_partitio
     let _newer = scenario.snapshot().await;
     let new = "set transaction isolation level repeatable read;
         insert into inbox (message_id, topic) values (gen_random_uuid(), 'new')";
-    scenario.try_run_beside(new).await;
+    let run = scenario.try_run_beside(new).await;
+    let steps = run.json()["run"]["steps"].to_string();
+    assert!(steps.contains(r#""action":"finalize""#), "{steps}");
 }

@@ -109,6 +109,7 @@ async fn the_check_of_an_update_runs_no_function_of_another_role_and_keeps_the_s
     let overload = "create function public.lower(name) returns text language plpgsql
         as $$ begin raise 'called'; end $$";
     scenario.admin.execute(overload).await;
+    // Each statement counts two rows. The second needs the caller's search path.
     let statements = "update inbox set topic = 'done'; table inbox";
     assert_eq!(attempt(&scenario.app, statements).await, Ok(4));
 }

@@ -68,7 +68,7 @@ async fn a_removal_that_has_begun_continues_after_a_dump() {
 
 #[tokio::test]
 #[ignore = "slow"]
-async fn a_repair_waits_for_the_end_of_a_dump() {
+async fn a_repair_is_postponed_until_a_dump_has_ended() {
     let scenario = Scenario::second_day().await;
     for damage in [
         "alter table inbox alter inbox_day set default current_date",

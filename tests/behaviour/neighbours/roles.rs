@@ -345,6 +345,7 @@ async fn no_object_has_the_surrounding_privileges_even_for_a_moment() {
     let night = scenario.run().await;
     assert_eq!(night.done("set_privileges"), [""; 0]);
     assert_eq!(night.done("adjust"), [""; 0]);
+    assert_eq!(rights_of_other(&scenario).await, [""; 0]);
 }
 
 #[tokio::test]

@@ -7,7 +7,7 @@ use sqlx::PgConnection;
 
 use crate::support::{
     Program, Server,
-    scenario::{Scenario, UUIDV7, attempt_on, commit},
+    scenario::{FORCE_PLAIN_DETACH, Scenario, UUIDV7, attempt_on, commit},
 };
 
 const UPDATE_ORDER: &str = "update orders set note = 'changed' where id = 1";
@@ -53,7 +53,7 @@ async fn a_run_does_not_queue_behind_an_idle_transaction_and_the_status_names_it
     let problems = run.json()["status"]["problems"].to_string();
     assert!(problems.contains(&format!("Session {pid} ")), "{problems}");
     // Today and the next four days still have their partitions.
-    assert!(problems.contains("Once the partitions that"), "{problems}");
+    assert!(problems.contains("Once the day of the last"), "{problems}");
 
     commit(idle).await;
     assert_eq!(scenario.run().await.done("create").len(), 3);
@@ -94,10 +94,7 @@ async fn no_step_of_a_removal_queues_behind_an_idle_transaction() {
     // No new partition is due, and one has expired.
     scenario.ok(&["policy", "--ahead=1"]).await;
     scenario.skip_days(1);
-    // This check rules out a concurrent detach by a role other than the owner.
-    let check = "create function valid() returns boolean language plpgsql
-        as 'begin return true; end'; alter table inbox add check (valid())";
-    scenario.app.execute(check).await;
+    scenario.app.execute(FORCE_PLAIN_DETACH).await;
     assert_no_queueing(&scenario, "table inbox", "a plain detach").await;
 
     let orders = "drop function valid cascade; create table orders (id int primary key, note text);

@@ -4,6 +4,7 @@ use serde_json::{Value, json};
 
 use crate::support::{
     eventually,
+    gate::{Gate, start_command},
     scenario::{FIRST_DAY, FIRST_PARTITION, Scenario, commit},
 };
 
@@ -217,4 +218,26 @@ async fn a_truncated_partition_keeps_its_hold_and_is_removed_without_one() {
     }
     assert!(!scenario.exists(FIRST_PARTITION).await);
     assert!(scenario.is_attached(held).await);
+}
+
+#[tokio::test]
+async fn a_hold_does_not_erase_another_that_is_placed_on_the_same_table_at_the_same_time() {
+    let scenario = Scenario::empty().await;
+    let table = "create table inbox (message_id uuid primary key, topic text)";
+    scenario.app.execute(table).await;
+    scenario.ok(&["adopt", "--inbox=inbox", "--yes"]).await;
+
+    let days = ["2027-02-10", "2027-02-11"];
+    let gate = Gate::before_ddl(&scenario, "current_query() ~ '2027-02-10'").await;
+    let first = gate.stop(scenario.inboxd(&["hold", days[0]])).await;
+    let second = start_command(&scenario, scenario.inboxd(&["hold", days[1]])).await;
+    gate.open().await;
+    let outputs = [first.await.unwrap().success(), second.await.unwrap()];
+
+    // The second command may fail, but then it must say so.
+    let status = scenario.inboxd(&["status", "--json"]).run().await.json();
+    let holds = &status["inboxes"][0]["holds"];
+    for (day, output) in days.into_iter().zip(outputs) {
+        assert_eq!(holds.get(day).is_some(), output.code == Some(0), "{holds}");
+    }
 }

@@ -1,7 +1,7 @@
 //! A partition stays if the reason to keep it arrives after a run has planned its removal.
 
 use crate::support::{
-    Program,
+    Output, Program,
     gate::{Gate, StoppedRun, start_command},
     scenario::{FIRST_DAY, FIRST_PARTITION, Scenario, commit},
 };
@@ -19,13 +19,19 @@ async fn first_partition_detached() -> Scenario {
 
 /// A run that waits for a lock long enough for the test to release it.
 fn patient_run(scenario: &Scenario) -> Program {
-    let run = scenario.inboxd(&["run"]);
+    let run = scenario.inboxd(&["run", "--json"]);
     run.config("schedule.lock_timeout = '10s'")
+}
+
+/// Makes sure that the run has tried the removal.
+#[track_caller]
+fn assert_refused(run: &Output, reason: &str) {
+    assert!(run.failures().concat().contains(reason), "{run:?}");
 }
 
 #[tokio::test]
 async fn a_partition_stays_if_its_comment_is_replaced_while_the_drop_waits() {
-    // At the second level, the check would use a snapshot from before its wait.
+    // Under REPEATABLE READ, the check would use a snapshot from before its wait.
     for level in ["read committed", "repeatable read"] {
         let scenario = first_partition_detached().await;
         let default = format!("alter role app set default_transaction_isolation = '{level}'");
@@ -35,8 +41,9 @@ async fn a_partition_stays_if_its_comment_is_replaced_while_the_drop_waits() {
         let comment = scenario.open_transaction(&comment).await;
         let run = start_command(&scenario, patient_run(&scenario)).await;
         commit(comment).await;
-        run.await.unwrap();
+        let run = run.await.unwrap();
         assert!(scenario.exists(FIRST_PARTITION).await, "{level}");
+        assert_refused(&run, "no longer managed by inboxd");
     }
 }
 
@@ -54,8 +61,9 @@ async fn a_partition_stays_if_a_pause_is_being_stored_when_its_removal_begins() 
     let run = start_command(&scenario, patient_run(&scenario)).await;
     gate.open().await;
     pause.await.unwrap().success();
-    run.await.unwrap();
+    let run = run.await.unwrap();
     assert!(scenario.is_attached(FIRST_PARTITION).await);
+    assert_refused(&run, "maintenance is paused");
 }
 
 #[tokio::test]
@@ -67,8 +75,9 @@ async fn a_partition_stays_if_somebody_attaches_it_again_before_its_drop() {
          for values from ('2027-03-01') to ('2027-03-02')"
     );
     scenario.app.execute(&attach).await;
-    run.finish().await;
+    let run = run.finish().await;
     assert!(scenario.is_attached(FIRST_PARTITION).await);
+    assert_refused(&run, "has changed since the plan was made");
 }
 
 #[tokio::test]
@@ -101,26 +110,4 @@ async fn a_message_that_came_again_before_a_hold_brought_its_partition_back_is_r
     scenario.inboxd(&["run"]).run().await;
     let problems = scenario.problems().await;
     assert_eq!(problems, ["inbox: 1 message was accepted twice"]);
-}
-
-#[tokio::test]
-async fn a_hold_does_not_erase_another_that_is_placed_on_the_same_table_at_the_same_time() {
-    let scenario = Scenario::empty().await;
-    let table = "create table inbox (message_id uuid primary key, topic text)";
-    scenario.app.execute(table).await;
-    scenario.ok(&["adopt", "--inbox=inbox", "--yes"]).await;
-
-    let days = ["2027-02-10", "2027-02-11"];
-    let gate = Gate::before_ddl(&scenario, "current_query() ~ '2027-02-10'").await;
-    let first = gate.stop(scenario.inboxd(&["hold", days[0]])).await;
-    let second = start_command(&scenario, scenario.inboxd(&["hold", days[1]])).await;
-    gate.open().await;
-    let outputs = [first.await.unwrap().success(), second.await.unwrap()];
-
-    // The second command may fail, but then it must say so.
-    let status = scenario.inboxd(&["status", "--json"]).run().await.json();
-    let holds = &status["inboxes"][0]["holds"];
-    for (day, output) in days.into_iter().zip(outputs) {
-        assert_eq!(holds.get(day).is_some(), output.code == Some(0), "{holds}");
-    }
 }

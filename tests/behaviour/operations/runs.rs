@@ -4,7 +4,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::support::{
     Database, database, inboxd,
-    scenario::{FIRST_PARTITION, Scenario, attempt, commit, insert},
+    scenario::{FIRST_PARTITION, Scenario, attempt, attempt_and_roll_back, commit, insert},
 };
 
 const INSERT: &str = "insert into inbox (message_id, topic) values (gen_random_uuid(), 'test')";
@@ -153,7 +153,8 @@ async fn a_partition_without_the_marker_is_never_removed() {
     scenario.app.execute(&truncate).await;
     for _ in 0..3 {
         scenario.skip_days(1);
-        scenario.inboxd(&["run"]).run().await;
+        let run = scenario.inboxd(&["run", "--json"]).run().await;
+        assert_ne!(run.done("create"), [""; 0]);
     }
     assert!(scenario.is_attached(FIRST_PARTITION).await);
 }
@@ -279,8 +280,10 @@ async fn the_guard_is_repaired_while_a_synchronous_standby_is_missing() {
     scenario.server.resume();
 
     scenario.inboxd(&["run"]).run().await;
-    let duplicate = format!("begin; {}; rollback", insert(1));
-    assert_eq!(attempt(&scenario.app, &duplicate).await, Ok(0));
+    assert_eq!(
+        attempt_and_roll_back(&scenario.app, &insert(1)).await,
+        Ok(0)
+    );
 }
 
 #[tokio::test]

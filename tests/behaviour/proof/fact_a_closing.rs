@@ -8,9 +8,12 @@ use sqlx::PgConnection;
 
 use crate::support::{
     Clock, Server,
-    gate::{Gate, StoppedRun, start_statement},
+    gate::{Gate, StoppedRun},
     inboxd,
-    scenario::{FIRST_PARTITION, Scenario, attempt_on, commit, insert, insert_on_day, message_id},
+    scenario::{
+        FIRST_PARTITION, Scenario, attempt_and_roll_back, attempt_on, commit, insert,
+        insert_on_day, message_id,
+    },
 };
 
 /// An inbox on its first day. Its next run creates no partition, and so waits only to close one.
@@ -40,7 +43,7 @@ async fn assert_next_run_closes(scenario: &Scenario) {
 async fn deliver_and_roll_back(scenario: &Scenario) -> Result<u64, String> {
     // The first message of a day has to record that day, and so never takes the fast path.
     assert_eq!(scenario.deliver(2).await, Ok(1));
-    attempt_on(&mut scenario.open_transaction("").await, &insert(1)).await
+    attempt_and_roll_back(&scenario.app, &insert(1)).await
 }
 
 #[tokio::test]
@@ -50,7 +53,7 @@ async fn an_insert_that_has_begun_before_midnight_is_accepted_after_the_run() {
     let gate = Gate::new(&scenario).await;
     let id = message_id(1);
     let slow = format!("insert into inbox (message_id, topic) select '{id}', '' from gate()");
-    let slow = start_statement(&scenario.app, &slow).await;
+    let slow = gate.stop_statement(&scenario.app, &slow).await;
 
     scenario.skip_days(1);
     scenario.run().await;
@@ -74,8 +77,7 @@ async fn a_row_that_enters_yesterday_after_the_first_wait_is_found() {
 #[tokio::test]
 #[ignore = "slow"]
 async fn a_partition_is_closed_only_after_prepared_transactions_have_ended() {
-    let scenario = Scenario::on(Server::start(&[("max_prepared_transactions", "2")])).await;
-    scenario.ok(&["init"]).await;
+    let scenario = before_midnight().await;
     let id = message_id(1);
     let prepare =
         format!("begin; insert into inbox values ('{id}', ''); prepare transaction 'late'");
@@ -83,8 +85,7 @@ async fn a_partition_is_closed_only_after_prepared_transactions_have_ended() {
     scenario.skip_days(1);
     assert_eq!(scenario.run().await.done("filter"), [""; 0]);
     scenario.app.execute("commit prepared 'late'").await;
-    assert_eq!(scenario.run().await.done("filter"), ["inbox"]);
-    assert_eq!(scenario.deliver(1).await, Ok(0));
+    assert_next_run_closes(&scenario).await;
 }
 
 /// After a restart, a prepared transaction no longer has the id that the first run has recorded.
@@ -117,6 +118,7 @@ async fn a_later_run_waits_neither_for_newer_writers_nor_for_readers() {
     let _newer = scenario.open_transaction(&insert(2)).await;
     commit(late).await;
 
+    // This run does not end at once, because it keeps the old filter for the newer writer.
     let _run = scenario.inboxd(&["run"]).start();
     scenario.admin.wait_for_table("inbox_filter_2").await;
     assert_eq!(scenario.deliver(1).await, Ok(0));

@@ -57,7 +57,9 @@ async fn an_insert_that_has_waited_to_record_its_day_does_not_hide_a_later_one()
 async fn an_insert_that_is_recording_its_day_does_not_hide_a_later_one() {
     let scenario = Scenario::inbox().await;
     let gate = gate_before_recording_tomorrow(&scenario).await;
-    let earlier = start_statement(&scenario.app, &insert_on_day(2, 1)).await;
+    let earlier = gate
+        .stop_statement(&scenario.app, &insert_on_day(2, 1))
+        .await;
     let later = start_statement(&scenario.app, &insert_on_day(3, 2)).await;
     gate.open().await;
     assert_eq!(earlier.await.unwrap(), Ok(1));

@@ -5,7 +5,7 @@
 
 use super::AFTER_REPAIR;
 use crate::support::{
-    gate::{Gate, StoppedRun, start_statement},
+    gate::{Gate, StoppedRun},
     scenario::{Scenario, attempt, commit, finish, insert},
 };
 
@@ -47,7 +47,9 @@ async fn a_partition_is_not_opened_beside_a_running_query_but_beside_an_idle_rea
     let scenario = with_partitions_due().await;
     let _idle = scenario.open_transaction("table inbox").await;
     let gate = Gate::new(&scenario).await;
-    let query = start_statement(&scenario.app, "select gate() from inbox").await;
+    let query = gate
+        .stop_statement(&scenario.app, "select gate() from inbox")
+        .await;
     assert!(!run_opens_them(&scenario).await);
 
     gate.open().await;

@@ -1,6 +1,10 @@
 //! Fact D: a transaction can detect that a partition was rewritten after its snapshot.
 
-use crate::support::scenario::{Scenario, attempt, commit, insert};
+use super::ADOPT;
+use crate::support::{
+    gate::start_statement,
+    scenario::{Scenario, attempt, commit, insert},
+};
 
 #[tokio::test]
 #[ignore = "slow"]
@@ -14,9 +18,7 @@ async fn a_rewrite_that_hides_a_closed_partition_raises_40001() {
                 .app
                 .execute(&format!("{partitioned}; {}", insert(1)))
                 .await;
-            scenario
-                .ok(&["adopt", "--inbox=inbox", "--yes", "--key=message_id"])
-                .await;
+            scenario.ok(&ADOPT).await;
         } else {
             scenario.ok(&["init"]).await;
             scenario.deliver(1).await.unwrap();
@@ -29,14 +31,9 @@ async fn a_rewrite_that_hides_a_closed_partition_raises_40001() {
             "set transaction isolation level repeatable read; {}",
             insert(1)
         );
-        let finish = async {
-            scenario
-                .wait_for("select from pg_locks where not granted")
-                .await;
-            commit(migration).await;
-        };
-        let (result, ()) = tokio::join!(attempt(&scenario.app, &duplicate), finish);
-        assert_eq!(result, Err("40001".into()));
+        let waiting = start_statement(&scenario.app, &duplicate).await;
+        commit(migration).await;
+        assert_eq!(waiting.await.unwrap(), Err("40001".into()));
         assert_eq!(attempt(&scenario.app, &duplicate).await, Ok(0));
     }
 }

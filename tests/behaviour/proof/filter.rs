@@ -14,8 +14,9 @@ async fn stop_before_closing(scenario: &Scenario) -> StoppedRun {
     StoppedRun::before_ddl(scenario, moves_default).await
 }
 
-/// An inbox whose filter has message 1. The test insert at the end of the next run tries message 2,
-/// and so cannot notice a filter that lacks message 1, and hide that by making the guard search.
+/// An inbox whose filter has message 1. After a run, the test insert repeats a message of the
+/// newest past partition. With message 1, it would notice a broken filter and make the guard
+/// search, which would hide the harm. That partition therefore gets message 2.
 async fn with_message_in_filter() -> Scenario {
     let scenario = Scenario::second_day().await;
     assert_eq!(scenario.deliver(2).await, Ok(1));
@@ -111,11 +112,7 @@ async fn a_new_filter_is_not_dropped_in_place_of_an_old_one_with_the_same_name()
     scenario.app.execute(damage).await;
     let run = StoppedRun::before_ddl(&scenario, AFTER_REPAIR).await;
     scenario.app.execute("drop table inbox_filter_1").await;
-    let repairs = run.finish().await.done("repair_guard");
-    assert_eq!(
-        repairs.len(),
-        1,
-        "inserts have failed until the second repair"
-    );
+    // If the run dropped the filter in use, inserts would fail until a second repair.
+    assert_eq!(run.finish().await.done("repair_guard"), ["inbox"]);
     assert_eq!(scenario.deliver(1).await, Ok(0));
 }

@@ -1,4 +1,4 @@
-//! The tests of the proof in `docs/how-it-works.md`. Each builds a situation that only one
+//! The tests of the proof in `docs/how-it-works.md`. Most build a situation that only one
 //! safeguard handles. To follow the proof, read the files in this order:
 //!
 //! 1. `search.rs`: the lock on the key, and the search for the stored row.

@@ -94,7 +94,7 @@ async fn a_visible_row_in_the_own_partition_may_have_moved_since() {
 #[tokio::test]
 async fn a_snapshot_from_before_the_adoption_raises_40001() {
     let scenario = keyless_table().await;
-    // The adoption waits for the snapshots that are older than its indexes.
+    // The adoption waits for the snapshots that are older than its indexes, so this one is later.
     let gate = Gate::before_ddl(&scenario, "current_query() ~ 'rename to'").await;
     store_in_month(&scenario, 1, &[2]).await;
     let adoption = gate.stop(scenario.inboxd(&ADOPT)).await;

@@ -3,7 +3,7 @@
 use super::{ADOPT, HIDE_ROWS, keyless_table, store_in_month};
 use crate::support::{
     gate::start_statement,
-    scenario::{Scenario, attempt, commit, insert, insert_on_day},
+    scenario::{Scenario, attempt, attempt_and_roll_back, commit, insert, insert_on_day},
 };
 
 #[tokio::test]
@@ -60,8 +60,8 @@ async fn a_key_that_an_adopted_table_has_twice_is_an_ordinary_duplicate_for_ever
 
     for role in ["app", "writer"] {
         for number in [1, 2] {
-            let duplicate = format!("begin; {}; rollback", insert(number));
-            let result = attempt(&scenario.admin.as_role(role), &duplicate).await;
+            let consumer = scenario.admin.as_role(role);
+            let result = attempt_and_roll_back(&consumer, &insert(number)).await;
             assert_eq!(result, Ok(0), "message {number} as {role}");
         }
     }

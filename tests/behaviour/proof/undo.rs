@@ -2,9 +2,8 @@
 
 use super::{ADOPT, keyless_table, lock_key, store_in_month};
 use crate::support::{
-    eventually,
     gate::{Gate, start_statement},
-    scenario::{Scenario, attempt, commit, insert},
+    scenario::{Scenario, attempt, commit, insert, message_id},
 };
 
 const UNDO: [&str; 4] = ["adopt", "--inbox=inbox", "--undo", "--accept-moves"];
@@ -57,11 +56,9 @@ async fn an_undo_skips_a_row_whose_key_is_locked_and_moves_all_others() {
 
     let key = lock_key(&scenario, 1).await;
     let mut undo = scenario.inboxd(&UNDO).start();
-    eventually("the other rows have moved", async || {
-        let rows_left = attempt(&scenario.app, "table inbox_adopted").await;
-        (rows_left == Ok(1)).then_some(())
-    })
-    .await;
+    let id = message_id(1);
+    let is_only_one_left = format!("select from inbox_adopted having every(message_id = '{id}')");
+    scenario.wait_for(&is_only_one_left).await;
     commit(key).await;
 
     assert!(undo.ended().await.success(), "{}", undo.log());

@@ -2,6 +2,8 @@
 //! otherwise lasts for milliseconds. The product has no hook for this: a gate is a function that a
 //! trigger of the test calls, and that waits for an advisory lock.
 
+use std::fmt::Debug;
+
 use sqlx::PgConnection;
 use tokio::task::JoinHandle;
 
@@ -53,17 +55,30 @@ impl Gate {
 
     /// Starts a command, and returns once it waits at the gate.
     pub(crate) async fn stop(&self, program: Program) -> JoinHandle<Output> {
-        let command = tokio::spawn(program.run());
+        self.wait_for_arrival(tokio::spawn(program.run())).await
+    }
+
+    /// As [`start_statement`], but the statement must come to wait at the gate.
+    pub(crate) async fn stop_statement(
+        &self,
+        database: &Database,
+        sql: &str,
+    ) -> JoinHandle<Result<u64, String>> {
+        self.wait_for_arrival(start_statement(database, sql).await)
+            .await
+    }
+
+    async fn wait_for_arrival<T: Debug>(&self, task: JoinHandle<T>) -> JoinHandle<T> {
         let is_reached = format!(
             "select exists (
                  select from pg_locks
                  where locktype = 'advisory' and objid = {KEY} and not granted)"
         );
-        wait_for_end_or(&command, &self.admin, &is_reached).await;
-        if command.is_finished() {
-            panic!("the gate was not reached: {:?}", command.await.unwrap());
+        wait_for_end_or(&task, &self.admin, &is_reached).await;
+        if task.is_finished() {
+            panic!("the gate was not reached: {:?}", task.await.unwrap());
         }
-        command
+        task
     }
 
     /// Lets all sessions pass from now on.

@@ -22,6 +22,11 @@ pub(crate) const FIRST_PARTITION: &str = "inbox_2027_03_01";
 pub(crate) const GUARDED: &str = "--partition-by=inbox_day";
 pub(crate) const UUIDV7: &str = "--partition-by=message_id";
 
+/// Adds a check that calls a function. A role other than the owner then cannot detach concurrently.
+pub(crate) const FORCE_PLAIN_DETACH: &str = "
+    create function valid() returns boolean language plpgsql as 'begin return true; end';
+    alter table inbox add check (valid())";
+
 pub(crate) struct Scenario {
     /// The database for a superuser.
     pub(crate) admin: Database,
@@ -319,6 +324,11 @@ pub(crate) fn refuse_sql(command: &str) -> String {
 /// Runs statements in a new session. Returns the number of rows, or the SQLSTATE.
 pub(crate) async fn attempt(database: &Database, sql: &str) -> Result<u64, String> {
     attempt_on(&mut database.connect().await, sql).await
+}
+
+/// As [`attempt`], but rolls the statements back. A duplicate then leaves its row where it is.
+pub(crate) async fn attempt_and_roll_back(database: &Database, sql: &str) -> Result<u64, String> {
+    attempt(database, &format!("begin; {sql}; rollback")).await
 }
 
 /// Runs statements in this session. Returns the number of rows, or the SQLSTATE.

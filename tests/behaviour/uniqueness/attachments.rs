@@ -92,7 +92,7 @@ async fn a_row_that_enters_an_empty_detached_partition_while_the_attach_waits_is
     let scenario = Scenario::empty().await;
     scenario.ok(&["init"]).await;
     scenario.live_days(1).await;
-    // The test insert tries this message, and so cannot find the other for the guard.
+    // The test insert repeats this newer message. With message 2, it would reveal and cure the gap.
     assert_eq!(scenario.deliver(1).await, Ok(1));
     scenario.live_days(1).await;
     let detach = format!("alter table inbox detach partition {FIRST_PARTITION}");
