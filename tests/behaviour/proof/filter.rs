@@ -66,6 +66,21 @@ async fn a_filter_is_not_used_after_the_type_of_the_key_has_changed_during_the_r
 }
 
 #[tokio::test]
+async fn the_keys_of_a_detached_partition_stay_in_the_filter_for_as_long_as_it_exists() {
+    let scenario = Scenario::inbox_with(&["--retention=1d", "--removal-delay=0s"]).await;
+    let keeps_from_drop = format!("create view report as table {FIRST_PARTITION}");
+    scenario.app.execute(&keeps_from_drop).await;
+    scenario.live_days(4).await;
+
+    let attach = format!(
+        "alter table inbox attach partition {FIRST_PARTITION}
+         for values from ('2027-03-01') to ('2027-03-02')"
+    );
+    scenario.app.execute(&attach).await;
+    assert_eq!(scenario.deliver(1).await, Ok(0));
+}
+
+#[tokio::test]
 async fn the_keys_of_a_default_partition_stay_in_the_filter_when_the_oldest_partition_is_gone() {
     let scenario = Scenario::second_day().await;
     let load = format!(

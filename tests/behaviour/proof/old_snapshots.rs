@@ -111,6 +111,7 @@ async fn columns_and_constraints_that_come_later_have_no_effect_on_the_guard() {
     let scenario = Scenario::inbox().await;
     let changes = "create table topics (name text primary key); insert into topics values ('test');
         alter table inbox drop processed_at, add payload int not null default 0,
+            add day int, add hash int,  -- the names of variables in the guard
             add check (topic = 'test'), add foreign key (topic) references topics;
         alter table inbox alter payload drop default";
     scenario.app.execute(changes).await;
@@ -160,4 +161,13 @@ async fn a_trial_insert_fails_no_new_message_that_the_table_would_accept() {
         assert_eq!(attempt(&scenario.app, &sql).await, Ok(1), "{case}");
     }
     assert_eq!(attempt(&scenario.app, "table inbox").await, Ok(5));
+}
+
+#[tokio::test]
+async fn a_new_message_does_not_wait_for_the_rewrite_of_a_closed_partition() {
+    let scenario = Scenario::second_day().await;
+    scenario.skip_days(1);
+    let _rewrite = scenario.open_transaction("lock inbox_2027_03_01").await;
+    let new = format!("set lock_timeout = '1s'; {}", insert(2));
+    assert_eq!(finish(scenario.snapshot().await, &new).await, Ok(1));
 }

@@ -6,6 +6,16 @@ use crate::support::{
     scenario::{Scenario, attempt, attempt_and_roll_back, commit, insert, insert_on_day},
 };
 
+/// The guard moves the stored row with another statement for a role that may not read it.
+const CREATE_WRITER: &str = "create role writer login; grant insert on inbox to writer";
+
+async fn assert_is_duplicate_for_every_role(scenario: &Scenario, number: u32, case: &str) {
+    for role in ["app", "writer"] {
+        let result = attempt_and_roll_back(&scenario.admin.as_role(role), &insert(number)).await;
+        assert_eq!(result, Ok(0), "{case}, as {role}");
+    }
+}
+
 #[tokio::test]
 async fn a_duplicate_after_midnight_waits_for_a_first_delivery_from_before_midnight() {
     let scenario = Scenario::inbox().await;
@@ -55,25 +65,25 @@ async fn a_key_that_an_adopted_table_has_twice_is_an_ordinary_duplicate_for_ever
     store_in_month(&scenario, 1, &[1, 2, 2]).await;
     store_in_month(&scenario, 2, &[1]).await;
     scenario.ok(&ADOPT).await;
-    let writer = "create role writer login; grant insert on inbox to writer";
-    scenario.admin.execute(writer).await;
+    scenario.admin.execute(CREATE_WRITER).await;
 
-    for role in ["app", "writer"] {
-        for number in [1, 2] {
-            let consumer = scenario.admin.as_role(role);
-            let result = attempt_and_roll_back(&consumer, &insert(number)).await;
-            assert_eq!(result, Ok(0), "message {number} as {role}");
-        }
+    for number in [1, 2] {
+        assert_is_duplicate_for_every_role(&scenario, number, &format!("message {number}")).await;
     }
 }
 
 #[tokio::test]
-async fn a_key_that_a_bulk_load_has_doubled_is_an_ordinary_duplicate() {
+async fn a_key_that_a_bulk_load_has_doubled_is_an_ordinary_duplicate_on_each_later_day() {
     let scenario = Scenario::inbox().await;
+    scenario.admin.execute(CREATE_WRITER).await;
     let load = format!(
         "set local session_replication_role = replica; {}",
         insert_on_day(1, 1)
     );
     assert_eq!(attempt(&scenario.admin, &load).await, Ok(1));
-    assert_eq!(scenario.deliver(1).await, Ok(0));
+
+    for day in 1..=4 {
+        assert_is_duplicate_for_every_role(&scenario, 1, &format!("day {day}")).await;
+        scenario.live_days(1).await;
+    }
 }
