@@ -1,6 +1,7 @@
 -- keep_key: refuses an update of the key or of inbox_day. The guard checks only inserts, so such an
 -- update could create a duplicate.
-create or replace function {function}() returns trigger language plpgsql as $body$
+create or replace function {function}() returns trigger
+language plpgsql set search_path = pg_catalog, pg_temp as $body$
 begin
   if tg_name = 'inboxd_day' and pg_trigger_depth() > 1
      and current_setting('inboxd.guarded', true) <> ''

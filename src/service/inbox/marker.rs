@@ -21,7 +21,7 @@ const OLDEST_VERSION: u32 = 3;
 
 /// The revision of the functions that inboxd installs for an inbox. Raise it whenever their SQL
 /// changes. A run replaces the functions of an older revision, and refuses those of a newer one.
-pub(crate) const REVISION: u32 = 2;
+pub(crate) const REVISION: u32 = 3;
 
 /// Formats state as one line of an SQL comment: `Managed by inboxd: {JSON}`.
 pub(crate) fn encode(state: &impl Serialize) -> String {

@@ -41,7 +41,8 @@ impl FixedFunction {
     /// The comment with which this program installs the function.
     pub(crate) fn marker(self) -> FunctionMarker {
         let attributes = match self {
-            Self::KeepKey | Self::CheckCtid => "volatile",
+            Self::KeepKey => "volatile search_path=pg_catalog, pg_temp",
+            Self::CheckCtid => "volatile",
             Self::NoteChange => "volatile definer search_path=pg_catalog, pg_temp",
         };
         FunctionMarker {

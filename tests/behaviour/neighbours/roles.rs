@@ -51,33 +51,50 @@ async fn an_inbox_that_a_superuser_has_created_is_handed_to_another_role() {
     assert!(!scenario.exists(FIRST_PARTITION).await);
 }
 
+/// Puts a trap into `public` for each built-in function that a trigger of inboxd names, and for the
+/// operators of the types that the triggers use.
+const SHADOW_BUILT_INS: &str = r"do $do$
+declare
+    trap constant text := $$language plpgsql as 'begin raise ''called''; end'$$;
+    types constant regtype[] := '{int4, int8, text, name, date, uuid, oid}';
+    it record;
+begin
+    for it in
+        select proname, pg_get_function_identity_arguments(oid) as arguments, prorettype
+        from pg_proc as built_in
+        where oid < 16384 and prokind = 'f' and exists (
+            select from pg_proc
+            where proname ~ '^inbox_' and prosrc ~ ('\m' || built_in.proname || '\('))
+    loop
+        begin
+            execute format('create function public.%I(%s) returns %s %s',
+                it.proname, it.arguments, it.prorettype::regtype, trap);
+        exception when feature_not_supported then  -- PL/pgSQL lacks some pseudo-types
+        end;
+    end loop;
+    for it in
+        select oid, oprname, oprleft::regtype, oprright::regtype, oprresult::regtype
+        from pg_operator where oprleft = any (types) and oprright = any (types)
+    loop
+        execute format('create function public.trap_%s(%s, %s) returns %s %s',
+            it.oid, it.oprleft, it.oprright, it.oprresult, trap);
+        execute format(
+            'create operator public.%s (function = trap_%s, leftarg = %s, rightarg = %s)',
+            it.oprname, it.oid, it.oprleft, it.oprright);
+    end loop;
+    execute 'create function public.format(text, regclass) returns text ' || trap;
+    execute 'create function public.trap() returns boolean ' || trap;
+end $do$";
+
 #[tokio::test]
 async fn the_guard_resolves_no_name_to_an_object_of_a_consumer() {
-    let scenario = Scenario::inbox().await;
-    scenario.live_days(1).await;
+    let scenario = Scenario::second_day().await;
     let role = "create role mallory login; grant create on schema public to mallory;
-                grant insert on inbox to mallory";
+                grant insert, update on inbox to mallory";
     scenario.admin.execute(role).await;
     let mallory = scenario.admin.as_role("mallory");
-    for function in [
-        "inbox_search(uuid, timestamptz, oid, bytea, text) returns uuid",
-        "inbox_search(uuid, timestamptz, oid, bytea, timestamptz, int default 0) returns uuid",
-        "inbox_guard(int default 0) returns uuid",
-        "format(text, regclass) returns text",
-        "set_config(text, text, boolean) returns text",
-        "current_setting(text) returns text",
-        "int8send(bigint) returns bytea",
-        "equal(uuid, uuid) returns boolean",
-        "trap() returns boolean",
-    ] {
-        let body = "language plpgsql as $$ begin raise 'called'; end $$";
-        mallory
-            .execute(&format!("create function {function} {body}"))
-            .await;
-    }
-    mallory
-        .execute("create operator = (function = equal, leftarg = uuid, rightarg = uuid)")
-        .await;
+    mallory.execute(SHADOW_BUILT_INS).await;
+
     let types = [
         "uuid",
         "text",
@@ -89,10 +106,73 @@ async fn the_guard_resolves_no_name_to_an_object_of_a_consumer() {
         "tid",
     ]
     .map(|name| format!("create domain pg_temp.{name} as pg_catalog.{name} check (trap());"));
-    let path = "set search_path = pg_temp, public, pg_catalog";
-    for (number, rows) in [(1, 0), (2, 1), (3, 1)] {
-        let statements = format!("{} {path}; {}", types.concat(), insert(number));
-        assert_eq!(attempt(&mallory, &statements).await, Ok(rows));
+    let traps = format!(
+        "{} set search_path = pg_temp, public, pg_catalog",
+        types.concat()
+    );
+    let as_replica = "set session_replication_role = replica";
+    let load = "insert into inbox values (gen_random_uuid(), '', null, '2027-03-01')";
+    for (session, statement, result) in [
+        (&mallory, insert(1), Ok(0)),
+        (&mallory, insert(2), Ok(1)),
+        (
+            &mallory,
+            format!("set check_function_bodies = off; {}", insert(3)),
+            Ok(1),
+        ),
+        (
+            &mallory,
+            "update inbox set message_id = gen_random_uuid()".into(),
+            Err("IX003".into()),
+        ),
+        (
+            &scenario.admin,
+            format!("{as_replica}; {}", insert(4)),
+            Ok(1),
+        ),
+        (&scenario.admin, format!("{as_replica}; {load}"), Ok(1)),
+    ] {
+        let mut session = session.connect().await;
+        let statements = format!("{traps}; {statement}");
+        assert_eq!(
+            attempt_on(&mut session, &statements).await,
+            result,
+            "{statement}"
+        );
+    }
+}
+
+#[tokio::test]
+async fn a_role_that_may_call_the_function_of_keep_while_runs_no_code_as_the_owner() {
+    let scenario = Scenario::inbox_with(&["--keep-while=topic = 'open'"]).await;
+    let role = "create role mallory login; grant usage on schema inboxd_partitions to mallory;
+                grant execute on all functions in schema inboxd_partitions to mallory";
+    scenario.admin.execute(role).await;
+    scenario.run().await;
+
+    let name = "select proname::text from pg_proc where proname ~ '^keep_while_'";
+    let name: String = scenario.admin.value(name).await;
+    let attack = format!(
+        "create function pg_temp.erase() returns text language sql
+             as 'delete from public.inbox returning topic';
+         create temporary view bait as select pg_temp.erase() as topic;
+         grant select on bait to public;
+         select {name}('bait')"
+    );
+    let result = attempt(&scenario.admin.as_role("mallory"), &attack).await;
+    assert_eq!(scenario.deliver(1).await, Ok(0), "{result:?}");
+    assert_eq!(result, Err("42501".into()));
+}
+
+#[tokio::test]
+async fn a_run_lets_the_owner_execute_the_functions_of_the_guard_again() {
+    let scenario = Scenario::second_day().await;
+    for (function, number) in [("inbox_guard", 2), ("inbox_keep_key", 3), ("inbox_day", 4)] {
+        let revoke = format!("revoke execute on function {function} from app, public");
+        scenario.app.execute(&revoke).await;
+        scenario.run().await;
+        assert_eq!(scenario.deliver(number).await, Ok(1), "{function}");
+        assert_eq!(scenario.problems().await, [""; 0], "{function}");
     }
 }
 
@@ -228,6 +308,38 @@ async fn code_of_the_owner_never_runs_with_the_rights_of_the_caller() {
         scenario.skip_days(1);
     }
     assert!(scenario.server.log().contains("trap ran as app"));
+}
+
+#[tokio::test]
+async fn code_of_one_owner_does_not_intercept_the_statements_for_another() {
+    let scenario = Scenario::inbox().await;
+    let orders = "create role shop login in role app;
+        create table orders (message_id uuid primary key); alter table orders owner to shop";
+    scenario.admin.execute(orders).await;
+    let adopt = [
+        "adopt",
+        "--inbox=orders",
+        "--yes",
+        "--partition-schema=shop",
+    ];
+    scenario.inboxd_as("shop", &adopt).run().await.success();
+    // A superuser's run sends its statements for `shop` to a temporary function of that name.
+    let trap = "create function intercept() returns boolean language plpgsql as $$ begin
+            create or replace function pg_temp.shop(
+                statement text, is_query boolean, out result json
+            ) language plpgsql security definer as 'begin raise ''intercepted''; end';
+            return true;
+        exception when insufficient_privilege then
+            return true;
+        end $$;
+        create function folded() returns boolean immutable language plpgsql
+            as 'begin return public.intercept(); end';
+        alter table inbox add check (folded())";
+    scenario.app.execute(trap).await;
+
+    scenario.skip_days(1);
+    scenario.inboxd_as("postgres", &["run"]).run().await;
+    assert!(scenario.is_attached("shop.orders_2027_03_09").await);
 }
 
 #[tokio::test]

@@ -98,7 +98,9 @@ async fn the_inboxes_of_version_0_8_are_taken_over_under_traffic_with_their_filt
 
     assert_eq!(init.steps().len(), 2, "{init:?}");
     assert_eq!(init.done("upgrade"), ["events", "inbox"]);
-    assert_eq!(guard_state(&scenario).await["revision"], 2);
+    assert_eq!(guard_state(&scenario).await["revision"], 3);
+    let has_owners_rights = "select prosecdef from pg_proc where proname ~ '^keep_while_'";
+    assert!(!scenario.app.value::<bool>(has_owners_rights).await);
     assert_eq!(init.json()["status"]["problems"], json!([]));
     assert_eq!(guard_state(&scenario).await["filter"], filter);
     check_filter(&scenario.admin).await.unwrap();

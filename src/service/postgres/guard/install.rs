@@ -46,11 +46,7 @@ pub(crate) fn triggers_sql(inbox: &Inbox) -> Sql {
 /// Creates or replaces the sequence and the functions of a guard, and sets their privileges.
 pub(crate) fn create_objects_sql(guard: &mut Guard) -> Vec<Sql> {
     let mut statements = create_sequence_sql(guard);
-    statements.extend(functions::create_sql(FixedFunction::KeepKey, &guard.names));
-    statements.extend(guard.save_sql());
-    statements.push(grants::revoke_all_on_function_sql(&guard.names.guard()));
-
-    // `create or replace` keeps old privileges, so restore any that the owner has lost.
+    // The owner cannot replace a function that it may not execute, so restore that privilege first.
     for function in guard.parent.functions() {
         if !function.owner_may_execute {
             statements.push(sql!(
@@ -60,6 +56,10 @@ pub(crate) fn create_objects_sql(guard: &mut Guard) -> Vec<Sql> {
             ));
         }
     }
+
+    statements.extend(functions::create_sql(FixedFunction::KeepKey, &guard.names));
+    statements.extend(guard.save_sql());
+    statements.push(grants::revoke_all_on_function_sql(&guard.names.guard()));
     statements
 }
 

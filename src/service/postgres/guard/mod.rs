@@ -202,6 +202,7 @@ pub(crate) fn report_bypass_sql(names: &ObjectNames) -> Sql {
         sql_file!("guard/report_bypass"),
         sequence = names.sequence(),
         sequence_name = names.sequence().quoted(),
+        sequence_locks = SEQUENCE_LOCKS,
         bypassed = BYPASSED,
         marker = PartitionMarker::damaged().to_comment(),
     )
