@@ -2,7 +2,7 @@
 //!
 //! The crate `url` cannot read several hosts, so the URL is split here, as libpq splits it.
 
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, net::Ipv6Addr};
 
 use percent_encoding::percent_decode_str;
 
@@ -68,7 +68,7 @@ const MAY_CONTAIN_AT: &[&str] = &["user", "password", "sslpassword", "applicatio
 
 const SYNTAX: &str = "the value must be a URL of the form \
     postgres://user:password@host:5432/database. Percent-encode special characters in the \
-    password, such as %2F for / and %40 for @";
+    password, such as %2F for / and %40 for @, but not the @ before the host";
 
 pub(super) type Parameters = BTreeMap<String, String>;
 
@@ -101,18 +101,31 @@ pub(super) fn read(
     Ok(parameters)
 }
 
-/// Whether a value that appears in the log may contain a password, as `db;password=…` does.
+/// Whether a value that appears in the log may contain a password. That happens after a typo such
+/// as `db;password=…`, and if the `@` before the host was percent-encoded together with the
+/// password.
 fn log_could_leak_password(parameters: &Parameters) -> bool {
-    LOGGED
-        .iter()
-        .filter_map(|key| parameters.get(*key))
-        .any(|value| value.contains('=') || value.contains("://"))
+    let get = |key: &str| parameters.get(key).map_or("", String::as_str);
+    let has_parameter = |value: &str| value.contains('=') || value.contains("://");
+    // If the password has a `/` too, the rest of the URL becomes the name of the database.
+    let has_host = |name: &str| name.contains('@') && name.contains(['/', ':']);
+
+    LOGGED.iter().any(|key| has_parameter(get(key)))
+        || !get("host").split(',').all(is_host)
+        || has_host(get("dbname"))
 }
 
-/// Whether an unsupported parameter comes after `password=`. It may be a part of the password, so
-/// the error must not name it.
+/// Whether a text can be a host name, an IP address or the directory of a socket.
+fn is_host(text: &str) -> bool {
+    let (address, _zone) = text.split_once('%').unwrap_or((text, ""));
+    let has_stray_colon = text.contains(':') && address.parse::<Ipv6Addr>().is_err();
+    text.starts_with('/') || !(text.contains('@') || has_stray_colon)
+}
+
+/// Whether an unsupported parameter may be a part of the password, so that the error must not name
+/// it. It may if it comes after `password=`, or if the only `@` of the URL is percent-encoded.
 fn error_could_leak_password(url: &str, written: &[(String, String)]) -> bool {
-    let mut follows_password = false;
+    let mut follows_password = url.contains("%40") && !url.contains('@');
     for (key, value) in written {
         if follows_password && check_support(key, value).is_err() {
             return true;

@@ -21,6 +21,13 @@ fn hosts_and_database_are_read_as_libpq_reads_them() {
             "db at h1:1, h2:5432, ::1:3",
         ),
         ("postgres://a@/db?host=/run/pg", "db at /run/pg:7"),
+        ("postgres://a@[fe80::1%25eth0]/db", "db at fe80::1%eth0:7"),
+        ("postgres://a@/db?host=::1", "db at ::1:7"),
+        (
+            "postgres://a@/db?host=/sql/p:eu:b%40c",
+            "db at /sql/p:eu:b@c:7",
+        ),
+        ("postgres://a%40b:c%40d@h/e%40f", "e@f at h:7"),
         ("postgres://a@%2Frun:1", "a at /run:1"),
         (
             "postgres://h:1/db?host=a,b&port=2&dbname=c+d",
@@ -64,6 +71,8 @@ proptest! {
         form in prop::sample::select(vec![
             "postgres://app:{}@host/db",
             "postgres://app:{}@host:1/db?sslmode=disable",
+            "postgres://app:{}%40host:5432/db",
+            "postgres://app%3A{}%40host/db",
             "postgres://app@host/db?password={}",
             "postgres://app@host/db?sslpassword={}",
             "postgres://app@host/db&password={}",
