@@ -196,10 +196,13 @@ fn is_blocking_sql(inbox: &Parent, waits_for: WaitsFor, min_age: Duration) -> Sq
            select to_regclass(name) from unnest(array[{tables}]) as name
            union all
            select inhrelid from pg_inherits where inhparent = to_regclass({inbox})
+           union all
+           select unnest(array[{leaves}]::oid[])
          ) {refinement}) and (pid is not null and since > now() - {min_age} * interval '1 ms')
            is not true",
         tables,
         inbox = inbox.name.quoted(),
+        leaves = Sql::join(inbox.attachments.iter().map(|leaf| leaf.oid), ", "),
         refinement = Sql::fixed(refinement),
         min_age,
     )

@@ -4,11 +4,12 @@
 
 use crate::service::{
     error::Result,
-    inbox::{Day, GuardState, Inbox, OpenDays, QualifiedName},
+    inbox::{BYPASSED, Day, GuardState, Inbox, OpenDays, QualifiedName},
     postgres::{
         History, Properties, Session, WaitsFor,
         guard::{Guard, writers},
         sql,
+        store::doubled,
     },
 };
 
@@ -43,16 +44,28 @@ pub(crate) async fn apply(session: &mut Session, inbox: &Inbox, reopen: Option<D
         };
     }
 
-    // Lowering the sequence is safe, because no transaction relies on it now. The next filter build
-    // waits for those that saw the old value, and raises it to the latest day that has rows.
-    let lower = sql!(
-        "select setval({sequence}, {day})",
-        sequence = guard.names.sequence().quoted(),
-        day = guard.state.closed_before.number()
-    );
+    // A load that finds the special value leaves no mark of its own, so it needs a count.
+    let latest_day = guard.parent.objects.as_ref().and_then(|it| it.latest_day);
+    let is_bypassed = latest_day == Some(BYPASSED.into());
     let mut statements = guard.save_sql();
-    statements.push(lower);
-    session.execute_as(&guard.parent.owner, statements).await
+    if is_bypassed {
+        statements.push(doubled::request_count_sql(inbox));
+    }
+    // This commits first, because `setval` survives a rollback.
+    session.execute_as(&guard.parent.owner, statements).await?;
+
+    // Lowering the sequence is safe, because no transaction relies on it now. The next filter build
+    // waits for those that saw the old value, and raises it to the latest day that has rows. A
+    // special value that has arrived during this step stays for the next reset.
+    let lower = sql!(
+        "select setval({sequence}, {day})
+         where {is_bypassed} or pg_sequence_last_value({sequence}) is distinct from {BYPASSED}",
+        sequence = guard.names.sequence().quoted(),
+        day = guard.state.closed_before.number(),
+        is_bypassed,
+        BYPASSED,
+    );
+    session.execute_as(&guard.parent.owner, vec![lower]).await
 }
 
 /// Lets the next run build a filter, even if maintenance is paused.
