@@ -2,16 +2,18 @@
 -- Run it once in the application's database, as its owner with the right to create roles, before
 -- `inboxd init`.
 
--- The service. It owns the inboxes. Set its password in psql with: \password inboxd
+-- The service. It owns the inboxes, and should own nothing else: SECURITY.md says why. Set its
+-- password in psql with: \password inboxd
 create role inboxd login;
 grant usage, create on schema public to inboxd;
 
--- To adopt a table of another role, such as orders, make inboxd a member of that role:
---   grant orders to inboxd;
--- To adopt a table of your own, hand it over instead, because PostgreSQL 16 and later do not let
--- inboxd become a member of the role that has created it. You keep all rights to the table:
+-- To adopt a table of your own, hand it over. You keep all rights to the table:
 --   grant inboxd to current_user;
 --   alter table inbox owner to inboxd;
+-- To adopt a table of another role, such as orders, hand it over too, and then grant orders only
+-- the privileges that it needs. If orders must remain the owner, make inboxd a member of it
+-- instead. Each of the two roles can then gain the privileges of the other:
+--   grant orders to inboxd;
 
 -- Without this, a table that this role creates would land in the control schema of the same name.
 alter role inboxd set search_path = public;

@@ -70,7 +70,8 @@ create table if not exists inboxd.webhooks (
 );
 
 -- The one consumer that may use an inbox whose key has no column for its name. The Rust library
--- adds the row at its first start, and then refuses to start under another name.
+-- adds the row at its first start, with sql/consumer/register_consumer.sql, and then refuses to
+-- start under another name.
 create table if not exists inboxd.consumers (
   inbox text primary key,
   name  text not null
@@ -88,26 +89,6 @@ begin
   end loop;
 end
 $body$;
-
--- Registers a name for an inbox that has none, and returns the inbox's name. Every role that may
--- insert into the inbox can call it, and needs no privilege on inboxd.consumers.
-create or replace function inboxd.register_consumer(of_inbox regclass, new_name text) returns text
-language plpgsql security definer set search_path = pg_catalog, pg_temp as $body$
-declare
-  -- In this function, current_user is its owner.
-  caller name := coalesce(nullif(current_setting('role'), 'none'), session_user);
-begin
-  if has_any_column_privilege(caller, of_inbox, 'insert') is not true then
-    raise insufficient_privilege
-      using message = format('the role %s may not insert into %s', caller, of_inbox);
-  end if;
-  insert into inboxd.consumers (inbox, name) values (of_inbox::text, new_name)
-  on conflict (inbox) do nothing;
-  return (select name from inboxd.consumers where inbox = of_inbox::text);
-end
-$body$;
-grant usage on schema inboxd to public;
-grant execute on function inboxd.register_consumer(regclass, text) to public;
 
 -- Logical replication copies rows, but not the values of sequences. After a move to another server
 -- a sequence would repeat old ids, so the next id is computed from the rows.

@@ -1,6 +1,6 @@
 -- move_rows: moves some rows of one partition to the pinned partition, for an undo. It takes the
 -- guard's lock on each key, and skips the rows that a consumer is using, so that it never waits for
--- one.
+-- one. It fails unless each row that it has locked for moving has arrived.
 with locked as materialized (
   select locked.*
   from set_config('inboxd.guarded', 'undo', true) as guard_setting,
@@ -34,12 +34,28 @@ moved as (
     and stored.ctid = any ((table movable)::tid[])
   returning 1
 )
-select json_build_object(
+select set_config('inboxd.batch', json_build_object(
   'moved', (select count(*) from moved),
+  -- The lock may have found a newer version of a row, which this statement cannot see or move.
+  'expected', (select count(*) from only {leaf} where ctid = any ((table movable)::tid[])),
   'seconds', (select extract(epoch from clock_timestamp() - min(locked_at)) from locked),
   'last', (
     select json_build_object('page', last[0]::bigint, 'item', last[1]::int)
     from (select max(address)::text::point as last, count(*) as rows from batch) as whole
     where rows = {limit} or rows < (select count(*) from locked)
   )
-)
+)::text, true);
+
+do $body$
+declare
+  batch constant json := current_setting('inboxd.batch');
+begin
+  if batch ->> 'moved' <> batch ->> 'expected' then
+    raise 'a trigger has discarded a row of % that was being moved', {leaf_name}::regclass
+      using detail = 'The move was rolled back, so no row is lost.',
+        hint = 'Run `inboxd status` to see which trigger this is.';
+  end if;
+end
+$body$;
+
+select current_setting('inboxd.batch')::json

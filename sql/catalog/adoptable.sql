@@ -90,6 +90,40 @@ called as materialized (
     )
   ))
 ),
+-- The names without a schema in those of them that have no search_path of their own.
+bare_name (function, name) as materialized (
+  select distinct oid, lower(word[1])::name
+  from called, regexp_matches(prosrc, '(?<![.\w''])(?<!\.")\w+(?![.\w])', 'g') as word
+  where probin is null and coalesce(proconfig::text, '') !~ 'search_path'
+),
+-- The schemas in which the consumers most likely look for those names, the likeliest first.
+likely_schema (oid, position) as (
+  select relnamespace, -1 from source
+  union all
+  select pronamespace, 0 from called where oid in (select function from bare_name)
+  union all
+  select pg_namespace.oid, entry.position
+  from regexp_split_to_table(
+    (select setting.reset_val from pg_settings as setting where setting.name = 'search_path'), ', *'
+  ) with ordinality as entry (name, position)
+  join pg_namespace on entry.name in (nspname, quote_ident(nspname))
+),
+-- The best schema for each name. A schema that a mere consumer owns could hold a trap.
+needed_schema (oid) as (
+  select distinct on (name) schema
+  from source, bare_name
+  cross join lateral (
+    select relnamespace from pg_class where relname = name
+    union select pronamespace from pg_proc where proname = name
+    union select typnamespace from pg_type where typname = name
+  ) as object (schema)
+  join pg_namespace on pg_namespace.oid = schema and nspname !~ '^pg_(temp|toast)'
+  join called on called.oid = function
+  left join likely_schema on likely_schema.oid = schema
+  where pg_has_role(nspowner, relowner, 'member') or pg_has_role(nspowner, proowner, 'member')
+    or not has_any_column_privilege(nspowner, source.oid, 'insert') or position is not null
+  order by name, nspname <> 'pg_catalog', position, schema
+),
 
 -- The objects that cannot follow the table's name to an inbox. Those that can, but would be a
 -- defect there, are found by src/service/inspect/defects.rs.
@@ -108,13 +142,10 @@ dependent (kind, name) as (
     and tgtype & 1 = 1  -- for each row
   union
   -- A function without its own search_path, whose text names a user's object without the schema.
-  select 'unqualified_function', oid::regprocedure::text
-  from called
-  where probin is null and coalesce(proconfig::text, '') !~ 'search_path' and exists (
-    select from regexp_matches(prosrc, '(?<![.\w''])(?<!\.")\w+(?![.\w])', 'g') as word
-    where exists (select from pg_class where relname = lower(word[1])::name and oid >= 16384)
-      or (select min(oid) from pg_proc where proname = lower(word[1])::name) >= 16384
-  )
+  select 'unqualified_function', function::regprocedure::text
+  from bare_name
+  where exists (select from pg_class where relname = name and oid >= 16384)
+    or (select min(oid) from pg_proc where proname = name) >= 16384
   union
   select 'partial_publication', quote_ident(pubname)
   from tree
@@ -127,6 +158,11 @@ dependent (kind, name) as (
   from source
   join pg_publication_rel on prrelid = source.oid
   join pg_publication on pg_publication.oid = prpubid and puballtables
+  union
+  select 'subscription', quote_ident(subname)
+  from tree
+  join pg_subscription_rel on srrelid = tree.oid
+  join pg_subscription on pg_subscription.oid = srsubid
   union
   select 'forbidden_reference', confrelid::regclass::text
   from source join pg_constraint on conrelid = source.oid and contype = 'f' and conparentid = 0
@@ -200,6 +236,13 @@ select
     from tree join pg_class using (oid) where is_leaf order by oid
   ) as leaves,
   array(select to_json(dependent) from dependent order by kind, name) as dependents,
+  array(
+    select nspname
+    from (table likely_schema union all select oid, null from needed_schema) as listed
+    join pg_namespace using (oid)
+    where nspname !~ '^(pg_|information_schema$)'
+    group by nspname order by min(position), nspname
+  ) as schemas_for_functions,
   array(
     select name from index where indrelid = source.oid and is_valid and not is_unique
   ) as plain_indexes,

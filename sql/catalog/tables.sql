@@ -26,8 +26,7 @@ parent as materialized (
   from pg_class
   left join pg_partitioned_table on partrelid = oid and partstrat = 'r' and partnatts = 1
   cross join col_description(oid, partattrs[0]) as policy_comment
-  -- Find the schema and name prefix of inboxd's objects from the functions of its triggers. The
-  -- majority decides, in case one function was moved, renamed or replaced.
+  -- Find the schema and name prefix of inboxd's objects from the functions of its triggers.
   left join lateral (
     select pronamespace as our_schema, prefix
     from pg_proc
@@ -39,8 +38,18 @@ parent as materialized (
           pg_class.oid || array(select inhrelid from pg_inherits where inhparent = pg_class.oid)
         )
     ))
-    -- The ctid check decides only if it is alone, as in a UUIDv7 inbox without partitions.
-    group by 1, 2 order by count(*) filter (where proname !~ '_check_ctid$') desc, min(oid) limit 1
+    group by 1, 2
+    order by
+      -- The table's own triggers decide, because a partition may have come from another inbox.
+      bool_or(oid in (select tgfoid from pg_trigger where tgrelid = pg_class.oid)) and exists (
+        select from pg_proc as sibling
+        where sibling.proname = (prefix || '_note_change')::name
+          and sibling.pronamespace = pg_proc.pronamespace
+      ) desc,
+      -- If one function was moved, renamed or replaced, the majority decides. The ctid check counts
+      -- only if it is alone, as in a UUIDv7 inbox without partitions.
+      count(*) filter (where proname !~ '_check_ctid$') desc, min(oid)
+    limit 1
   ) as ours on true
   where oid = any (array(
     select pg_class.oid

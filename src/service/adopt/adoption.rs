@@ -7,6 +7,7 @@ use chrono::{DateTime, Utc};
 
 use super::{
     AdoptionRequest,
+    baseline::Baseline,
     breaking_statements::{Search, Visibility},
     choose_key::choose_key,
     facts::Source,
@@ -14,7 +15,7 @@ use super::{
     plan::AdoptionPlan,
     replace,
     report::Readiness,
-    step::{check_maintenance, lock_adoptions},
+    step::{apply_last_step, check_maintenance, lock_adoptions},
     stored_rows,
     traffic::{Confirmation, Traffic},
     watch::{self, Watch},
@@ -26,7 +27,7 @@ use crate::{
         format,
         inbox::Parent,
         inspect::check_layout,
-        postgres::{Session, Store, catalog, run_lock, store},
+        postgres::{Session, Store, catalog, retries, run_lock, store},
     },
 };
 
@@ -48,7 +49,7 @@ impl Adoption {
     ///    switched the watch off. [`Self::apply`] checks that.
     pub(crate) async fn assess(&self, session: &mut Session) -> Result<AdoptionPlan> {
         let table = catalog::table(session, &self.request.name).await?;
-        let mut plan = self.plan(session, &table).await?;
+        let mut plan = self.plan(session, &table, &Baseline::default()).await?;
         if plan.is_done() || plan.report.readiness == Readiness::Refused {
             return Ok(plan);
         }
@@ -177,13 +178,18 @@ impl Adoption {
         // Each step is planned again, because the table may have changed during the last one.
         let mut last_plan = None;
         loop {
-            let plan = self.plan_again(session).await?;
+            let plan = self.plan_again(session, &Baseline::default()).await?;
             let Some(step) = plan.steps.first() else {
                 break;
             };
             progress(&step.title);
-            step.apply(session, table).await?;
-            last_plan = Some(plan);
+            last_plan = if plan.pending_switch().is_some() {
+                let adoption = self;
+                Some(apply_last_step(session, &LastStep { adoption, table }, table).await?)
+            } else {
+                step.apply(session, table).await?;
+                Some(plan)
+            };
         }
 
         let description = format!("adopt {}", self.request.name);
@@ -322,9 +328,9 @@ impl Adoption {
     }
 
     /// Plans the steps that are left. Fails if the table no longer fits.
-    async fn plan_again(&self, session: &mut Session) -> Result<AdoptionPlan> {
+    async fn plan_again(&self, session: &mut Session, baseline: &Baseline) -> Result<AdoptionPlan> {
         let table = catalog::table(session, &self.request.name).await?;
-        let plan = self.plan(session, &table).await?;
+        let plan = self.plan(session, &table, baseline).await?;
         plan.report.require_ready(format!(
             "{} cannot be adopted in its current state.",
             self.request.name
@@ -333,14 +339,39 @@ impl Adoption {
     }
 
     /// Decides whether the table fits, and plans the steps that are left. It changes nothing.
-    async fn plan(&self, session: &mut Session, table: &Parent) -> Result<AdoptionPlan> {
+    async fn plan(
+        &self,
+        session: &mut Session,
+        table: &Parent,
+        baseline: &Baseline,
+    ) -> Result<AdoptionPlan> {
         match check_layout(table, self.request.settings.partition_by) {
             Ok(key) => manage::plan(&self.request, session, table, key).await,
             Err(defect) if defect.is_other_version() => Err(Error::refused(
                 format!("{}: {defect}", self.request.name),
                 "Run `inboxd status` to see the remedy",
             )),
-            Err(_) => replace::plan(&self.request, session, table).await,
+            Err(_) => replace::plan(&self.request, session, table, baseline).await,
         }
+    }
+}
+
+/// The switch. Each attempt plans again, because a migration may be what the last one waited for.
+struct LastStep<'a> {
+    adoption: &'a Adoption,
+    table: &'a Parent,
+}
+
+impl retries::Attempt for LastStep<'_> {
+    type Output = AdoptionPlan;
+
+    /// Does nothing if a migration has made an earlier step necessary again.
+    async fn attempt(&self, session: &mut Session) -> Result<AdoptionPlan> {
+        let baseline = Baseline::read(session, &self.table.name).await?;
+        let plan = self.adoption.plan_again(session, &baseline).await?;
+        if let Some(switch) = plan.pending_switch() {
+            switch.attempt(session, self.table).await?;
+        }
+        Ok(plan)
     }
 }

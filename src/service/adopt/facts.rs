@@ -28,6 +28,8 @@ pub(super) struct Source {
     /// The table itself, or the partitions that hold its rows.
     pub(super) leaves: Vec<Leaf>,
     pub(super) dependents: Vec<Dependent>,
+    /// The `search_path` that the functions of its checks, indexes and triggers probably need.
+    pub(super) schemas_for_functions: Vec<Identifier>,
     /// The indexes that are not unique, which the inbox gets too.
     pub(super) plain_indexes: Vec<QualifiedName>,
     pub(super) storage_parameters: Vec<String>,
@@ -87,6 +89,7 @@ pub(super) enum DependentKind {
     UnqualifiedFunction,
     PartialPublication,
     PublicationException,
+    Subscription,
     ForbiddenReference,
     Rule,
     View,

@@ -19,11 +19,12 @@ use crate::service::{
     inbox::{
         Bound, Day, Inbox, Key, Parent, Partition, Policy, Range, Relation, Settings, StoredPolicy,
     },
+    inspect::{is_archive, other_owner_of_functions},
     plan::removal_at,
     postgres::{
         Part, Session, catalog,
         ddl::{comments, keep_while, schemas},
-        store::inboxes,
+        store::{self, inboxes},
     },
 };
 
@@ -34,8 +35,19 @@ pub(super) async fn plan(
     key: Key,
 ) -> Result<AdoptionPlan> {
     let key = key_of_partitioned(request, table, key)?;
+    let server = catalog::server_state(session).await?;
+    let mut report = Report::default();
+    let mut is_inbox = false;
+    if table.uses_our_objects() {
+        let remembered = store::remembered_if_present(session).await?;
+        let tables = catalog::present_and_former_inboxes(session).await?;
+        let owner = other_owner_of_functions(table, &tables, &remembered, server.now);
+        report.add(owner.map(refusals::explain_shared_functions));
+        is_inbox = table.is_managed() && !is_archive(table, &remembered, server.now);
+    }
+
     // A plan that is ready and has no steps means that the table is an inbox already.
-    if table.is_managed() {
+    if is_inbox && report.is_ready() {
         let change = table
             .stored_policy()
             .and_then(|stored| request.settings.pending_change(&stored.policy));
@@ -48,10 +60,7 @@ pub(super) async fn plan(
     }
 
     let source = Source::read(session, table).await?;
-    let server = catalog::server_state(session).await?;
     let mut inbox = describe_partitioned(request, table.clone(), key, server.now);
-
-    let mut report = Report::default();
     report.add(refusals::check_owner(table));
     report.add(refusals::check_incoming_foreign_keys(&source));
     report.add(refusals::check_last_bound(table, server.now));

@@ -6,6 +6,7 @@
 
 mod adoption;
 mod again;
+mod baseline;
 mod breaking_statements;
 mod choose_key;
 mod facts;

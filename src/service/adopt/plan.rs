@@ -48,6 +48,14 @@ impl AdoptionPlan {
         self.report.is_ready() && self.steps.is_empty()
     }
 
+    /// The step that replaces the table, if no other step is left.
+    pub(super) fn pending_switch(&self) -> Option<&AdoptionStep> {
+        match self.steps.as_slice() {
+            [step] if step.is_exclusive => Some(step),
+            _ => None,
+        }
+    }
+
     /// The plan for a table whose findings leave no steps to plan.
     pub(super) fn without_steps(report: Report, source: &Source) -> Self {
         Self {

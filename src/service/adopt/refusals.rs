@@ -12,7 +12,7 @@ use crate::service::{
         DAY_COLUMN, Defect, Identifier, Inbox, Key, Parent, PartitionBy, Settings, TableObject,
     },
     inspect,
-    postgres::{remedy_sql, sql},
+    postgres::{Sql, remedy_sql, sql},
     run::command::Command,
 };
 
@@ -37,7 +37,7 @@ pub(super) fn check_table(table: &Parent, source: &Source) -> Vec<Finding> {
         // A rule on inserts or updates is a defect, which has the better remedy.
         let is_defect = matches!(dependent.kind, DependentKind::Rule) && !table.rules.is_empty();
         if !is_defect {
-            found.push(explain_dependent(dependent));
+            found.push(explain_dependent(dependent, source));
         }
     }
     found.extend(check_constraints(table));
@@ -81,7 +81,7 @@ pub(super) fn check_incoming_foreign_keys(source: &Source) -> Vec<Finding> {
         .dependents
         .iter()
         .filter(|dependent| matches!(dependent.kind, DependentKind::IncomingForeignKey))
-        .map(explain_dependent)
+        .map(|dependent| explain_dependent(dependent, source))
         .collect()
 }
 
@@ -274,7 +274,20 @@ pub(super) fn publication_exception(name: &str) -> Finding {
     )
 }
 
-fn explain_dependent(dependent: &Dependent) -> Finding {
+/// Refuses a table that a subscription writes to. The subscription knows its tables by their oids,
+/// and skips the changes for any other table of the same name.
+pub(super) fn subscription(name: &str) -> Finding {
+    Finding::refusal(
+        format!(
+            "the subscription {name} writes to the table, and would silently skip all changes \
+             for the table that takes its place"
+        ),
+        "Wait until the replication is complete and the subscription has been dropped. Disabling \
+         it is not enough",
+    )
+}
+
+fn explain_dependent(dependent: &Dependent, source: &Source) -> Finding {
     let name = &dependent.name;
     match dependent.kind {
         DependentKind::IncomingForeignKey => Finding::refusal(
@@ -297,7 +310,13 @@ fn explain_dependent(dependent: &Dependent) -> Finding {
                 "the function {name} depends on the search_path, but would be called from \
                  inboxd's guard trigger, which has a different search_path"
             ),
-            format!("Run `alter function {name} set search_path from current`"),
+            // Unless `pg_temp` is listed, it comes first, and any role can create objects there.
+            format!(
+                "Check that the following statement lists the schemas that the function uses, and \
+                 that no consumer may create objects in them. Then run `alter function {name} set \
+                 search_path = {}, pg_temp`",
+                Sql::join(&source.schemas_for_functions, ", ")
+            ),
         ),
         DependentKind::PartialPublication => Finding::refusal(
             format!(
@@ -308,6 +327,7 @@ fn explain_dependent(dependent: &Dependent) -> Finding {
             "Remove the row filter or the column list, or publish only inserts",
         ),
         DependentKind::PublicationException => publication_exception(name),
+        DependentKind::Subscription => subscription(name),
         DependentKind::ForbiddenReference => Finding::refusal(
             format!(
                 "the table's owner is not allowed to create the foreign key to {name} on the new \
@@ -461,6 +481,22 @@ pub(super) fn check_uuidv7_inbox(table: &Parent) -> Option<Finding> {
             format!("{WAY_BACK}. Then adopt that table"),
         )
     })
+}
+
+/// Refuses an archive or a copy of an inbox. A run would rewrite their common functions for it.
+pub(super) fn explain_shared_functions(inbox: &Parent) -> Finding {
+    let name = &inbox.name;
+    Finding::refusal(
+        format!(
+            "the triggers of the table or of its partitions call the functions of {name}, and \
+             two inboxes cannot share them"
+        ),
+        format!(
+            "An archive or a copy needs no adoption, and inboxd leaves it alone. To create a \
+             second inbox, run `inboxd init --inbox NAME`. If consumers use this table by \
+             mistake, rename or drop it, and give its name to {name}"
+        ),
+    )
 }
 
 /// Refuses a table whose own partitions have names that the inbox's partitions will need.

@@ -5,6 +5,7 @@ use uuid::Uuid;
 
 use super::{
     AdoptionRequest,
+    baseline::Baseline,
     choose_key::{check_other_keys, choose_key},
     facts::{Definitions, Source},
     forecast::Forecast,
@@ -33,6 +34,7 @@ pub(super) async fn plan(
     request: &AdoptionRequest,
     session: &mut Session,
     table: &Parent,
+    baseline: &Baseline,
 ) -> Result<AdoptionPlan> {
     let source = Source::read(session, table).await?;
     let mut report = Report::default();
@@ -60,6 +62,7 @@ pub(super) async fn plan(
         table,
         inbox: &inbox,
         source: &source,
+        baseline,
         definitions: Definitions::read(session, table).await?,
         record_original_sql: original.record_sql(&table.name),
         // Only the first step chooses the day, so the later ones need not read the table.

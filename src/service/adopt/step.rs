@@ -6,10 +6,10 @@ use serde::Serialize;
 
 use super::report::Finding;
 use crate::service::{
-    error::{ErrorKind, Result},
+    error::{Error, ErrorKind, Result},
     inbox::Parent,
     postgres::{
-        Part, Role, Script, Session, Sql, advisory_locks,
+        Part, Role, Script, Session, Sql, WaitsFor, advisory_locks,
         catalog::blockers::{self, Awaited},
         ddl::lock_limits,
         retries, scan_limit, sql,
@@ -22,10 +22,10 @@ use crate::service::{
 const ONLINE_TIMEOUT: Duration = Duration::from_secs(24 * 60 * 60);
 
 /// Inserts queue behind a wait for an exclusive lock, so each wait is short and is repeated.
-pub(super) const LOCK_RETRIES: usize = 50;
+const LOCK_RETRIES: usize = 50;
 
 /// The hint for a step that did not get its lock in any attempt.
-pub(super) const BUSY_HINT: &str = "Try again later, or set a longer --lock-timeout";
+const BUSY_HINT: &str = "Try again later, or set a longer --lock-timeout";
 
 #[derive(Serialize)]
 pub(crate) struct AdoptionStep {
@@ -94,17 +94,42 @@ end $body$",
     /// because its wait for the lock is short.
     pub(super) async fn apply(&self, session: &mut Session, table: &Parent) -> Result<()> {
         let max_retries = if self.is_exclusive { LOCK_RETRIES } else { 0 };
+        let script = self.script_for(session, table).await?;
+        let result = retries::execute(session, &script, table, max_retries).await;
+        result.map_err(|error| with_busy_hint(error.context(&self.title)))
+    }
+
+    /// Like [`Self::apply`], but makes only one attempt.
+    pub(super) async fn attempt(&self, session: &mut Session, table: &Parent) -> Result<()> {
+        let script = self.script_for(session, table).await?;
+        let result = session.execute(&script).await;
+        result.map_err(|error| error.context(&self.title))
+    }
+
+    /// The script, with enough time to read the table's rows.
+    async fn script_for(&self, session: &mut Session, table: &Parent) -> Result<Script> {
         let mut script = self.script.clone();
         let scan = scan_limit::of_table(session, table).await?;
         script.statement_timeout = (script.statement_timeout + scan).min(scan_limit::LONGEST);
+        Ok(script)
+    }
+}
 
-        match retries::execute(session, &script, table, max_retries).await {
-            Ok(()) => Ok(()),
-            Err(error) if error.kind == ErrorKind::Busy => {
-                Err(error.context(&self.title).with_hint(BUSY_HINT))
-            }
-            Err(error) => Err(error.context(&self.title)),
-        }
+/// Applies an exclusive step that plans itself again for each attempt. See `baseline.rs`.
+pub(super) async fn apply_last_step<Step: retries::Attempt>(
+    session: &mut Session,
+    step: &Step,
+    table: &Parent,
+) -> Result<Step::Output> {
+    let result = retries::while_busy(session, step, table, WaitsFor::Users, LOCK_RETRIES).await;
+    result.map_err(with_busy_hint)
+}
+
+fn with_busy_hint(error: Error) -> Error {
+    if error.kind == ErrorKind::Busy {
+        error.with_hint(BUSY_HINT)
+    } else {
+        error
     }
 }
 

@@ -6,6 +6,7 @@
 use std::time::Duration;
 
 use super::{
+    baseline::Baseline,
     facts::{Definitions, Leaf, Source, catalog_sql},
     step::AdoptionStep,
 };
@@ -32,6 +33,7 @@ pub(super) struct Switch<'a> {
     /// The inbox as it will be.
     pub(super) inbox: &'a Inbox,
     pub(super) source: &'a Source,
+    pub(super) baseline: &'a Baseline,
     pub(super) definitions: Definitions,
     /// The statement that records what an undo needs to know about the table.
     pub(super) record_original_sql: Sql,
@@ -195,10 +197,9 @@ impl Switch<'_> {
         let inbox = self.inbox;
         let old = inbox.object_names().adopted();
 
-        let mut before = vec![
-            inboxes::delete_sql(inbox.name()),
-            inboxes::save_sql(&inbox.stored),
-        ];
+        let mut before = self.baseline.after_first_lock.clone();
+        before.push(inboxes::delete_sql(inbox.name()));
+        before.push(inboxes::save_sql(&inbox.stored));
         before.extend(triggers::create_change_function_sql(inbox));
         if self.is_guarded() {
             before.extend(guard::create_sql(inbox, self.first_open_day()));
@@ -229,9 +230,10 @@ impl Switch<'_> {
     /// The statements of the switch that inserts wait for. `old` is the old table's new name.
     fn locked_switch_sql(&self, old: &QualifiedName) -> Vec<Sql> {
         let inbox = self.inbox;
+        let mut locked = self.baseline.after_exclusive_lock.clone();
         // The order matters. The definitions refer to the table by its name, so they apply to the
         // old table before `replace_table_sql`, and to the inbox after it.
-        let mut locked = catalog_sql(&self.definitions.drop_properties);
+        locked.extend(catalog_sql(&self.definitions.drop_properties));
         locked.extend(self.set_identity_of_leaves_sql());
         locked.extend(self.replace_table_sql(old));
         locked.extend(catalog_sql(&self.definitions.indexes_and_foreign_keys));

@@ -296,13 +296,11 @@ async fn policy_of_dropped(
     name: &QualifiedName,
     existing: &[Inbox],
 ) -> Result<Option<StoredPolicy>> {
-    let Some(mut store) = open_store_if_present(session).await? else {
-        return Ok(None);
-    };
+    let copies = store::remembered_if_present(session).await?.inboxes;
     let is_dropped = |copy: &StoredPolicy| {
         copy.table == *name && existing.iter().all(|inbox| inbox.stored.id != copy.id)
     };
-    let mut dropped = store.stored_policies().await?.into_iter().find(is_dropped);
+    let mut dropped = copies.into_iter().find(is_dropped);
     if let Some(copy) = &mut dropped {
         // Do not grant privileges to roles from the copy, because other roles can edit it.
         copy.policy.consumer_roles.clear();

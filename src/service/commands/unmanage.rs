@@ -11,7 +11,8 @@ use crate::service::{
     adopt::adopt_again,
     error::{Error, Result},
     format,
-    inbox::{Inbox, Parent, QualifiedName},
+    inbox::{Defect, Inbox, Parent, QualifiedName},
+    inspect::UnusableTable,
     postgres::{
         Session, Sql, Store, catalog,
         ddl::comments,
@@ -42,9 +43,9 @@ pub(crate) async fn unmanage(context: &Context) -> Result<Unmanaged> {
     let observation = context.observe(&mut session).await?;
 
     // The observation is limited to the scope, so an unusable table in it is the named one.
-    let is_unusable = !observation.unusable_tables.is_empty();
+    let unusable = observation.unusable_tables.first();
     if let Some(name) = &context.scope.only
-        && let Some(unmanaged) = clean_up(&mut session, context, name, is_unusable).await?
+        && let Some(unmanaged) = clean_up(&mut session, context, name, unusable).await?
     {
         return Ok(unmanaged);
     }
@@ -78,13 +79,13 @@ pub(crate) async fn unmanage(context: &Context) -> Result<Unmanaged> {
     Ok(unmanaged)
 }
 
-/// Deletes the record of a table that is gone or has lost inboxd's comment, and drops what a former
+/// Deletes the record of a table that is gone or is no longer an inbox, and drops what a former
 /// inbox of this name has left. `None` if there was nothing to do.
 async fn clean_up(
     session: &mut Session,
     context: &Context,
     name: &QualifiedName,
-    is_unusable: bool,
+    unusable: Option<&UnusableTable>,
 ) -> Result<Option<Unmanaged>> {
     let table = catalog::find_table(session, name).await?;
     let mut unmanaged = Unmanaged {
@@ -93,7 +94,9 @@ async fn clean_up(
     };
 
     // The record goes first, so that an obstacle to the drop cannot keep the status failing.
-    let has_record = is_unusable && !table.as_ref().is_some_and(Parent::is_managed);
+    let has_record = unusable.is_some_and(|it| {
+        it.defect == Defect::NotManaged || !table.as_ref().is_some_and(Parent::is_managed)
+    });
     if has_record {
         store::write(session, unregister_sql(context, &unmanaged)).await?;
     }

@@ -36,12 +36,13 @@ fn logins_of<'a>(table: &'a Parent, group: Option<&Identifier>) -> Vec<&'a RoleF
     logins
 }
 
-/// Maps each consumer role to one of its logins, or else to the last one that it had. A role that
-/// never had one is left out, so it is not reported as a defect.
+/// Chooses one member of each consumer role that can log in, to be stored with the policy. If all
+/// members lose their access later, the stored one stays, and the health check reports what it
+/// lacks. A consumer role that never had such a member gets no entry, and is not reported.
 ///
-/// The result is stored in the policy. During an upgrade, an older version of inboxd may still be
-/// running, and if it chose another login, each version would keep overwriting the other's choice.
-/// So, as in older versions, settings are ignored, and an entry stays until a login replaces it.
+/// Older versions of inboxd must make the same choice, or two versions would keep overwriting each
+/// other's during an upgrade. The choice therefore ignores settings that make a login's inserts
+/// fail.
 pub(super) fn choose_logins(
     table: &Parent,
     stored: &StoredPolicy,

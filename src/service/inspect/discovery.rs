@@ -1,11 +1,13 @@
 //! Finds the inboxes of a database, and the policy that is stored for each.
 
-use std::collections::HashMap;
-
 use chrono::{DateTime, Utc};
 use uuid::Uuid;
 
-use super::{check_layout, consumer_access, defects, partitions};
+use super::{
+    archives::{is_archive, other_owner_of_functions},
+    check_layout, consumer_access, defects, partitions,
+    remembered::Remembered,
+};
 use crate::service::inbox::{
     Bound, Day, Defect, Doubled, Inbox, Parent, Partition, PartitionRow, Policy, Publication,
     QualifiedName, Range, Relation, Safeguards, Scope, Stage, StoredPolicy, marker,
@@ -22,27 +24,15 @@ pub(crate) struct Candidates {
     pub(crate) unreadable: Vec<UnusableTable>,
 }
 
-/// The state that earlier runs saved about the inboxes, in the schema `inboxd`.
-#[derive(Debug, Clone, Default)]
-pub(crate) struct Remembered {
-    /// A copy of each policy, as the last run saw it.
-    pub(crate) inboxes: Vec<StoredPolicy>,
-    pub(crate) partitions: HashMap<Uuid, Vec<PartitionRow>>,
-    pub(crate) doubled: HashMap<Uuid, Doubled>,
-}
-
-impl Remembered {
+impl Candidates {
     /// Returns the inboxes that have come from a dump since a run last recorded their partitions.
-    pub(crate) fn tables_from_dump<'a>(&self, candidates: &'a Candidates) -> Vec<&'a Parent> {
+    pub(crate) fn tables_from_dump(&self, remembered: &Remembered) -> Vec<&Parent> {
         let is_from_dump = |table: &&Parent| {
-            let rows = self.partitions.get(&choose_policy(table, self).id);
+            let id = choose_policy(table, remembered).id;
+            let rows = remembered.partitions.get(&id);
             rows.is_some_and(|rows| partitions::have_new_oids(table, rows))
         };
-        candidates.tables.iter().filter(is_from_dump).collect()
-    }
-
-    fn copy_of_policy(&self, table: &QualifiedName) -> Option<&StoredPolicy> {
-        self.inboxes.iter().find(|copy| copy.table == *table)
+        self.tables.iter().filter(is_from_dump).collect()
     }
 }
 
@@ -107,9 +97,11 @@ impl UnusableTable {
 /// 1. A table is an inbox if `init` or `adopt` has marked it, even if nobody has named it.
 /// 2. Any role can mark a table of its own. So the table must also be known by name, or its owner
 ///    must be allowed to write to the schema `inboxd`.
-/// 3. A table that the operator or the schema `inboxd` names, and that is not an inbox, is
-///    unusable. So is an ordinary table that has taken over the name of a renamed inbox, and a
-///    table whose facts cannot be read.
+/// 3. An archive is not an inbox, and neither is a table that uses the functions of another. See
+///    `archives.rs`.
+/// 4. A table that the operator or the schema `inboxd` names, and that is not an inbox, is
+///    unusable. So is a table that has taken over the name of a renamed inbox, and a table whose
+///    facts cannot be read.
 pub(crate) fn discover(
     candidates: Candidates,
     mut remembered: Remembered,
@@ -133,11 +125,9 @@ pub(crate) fn discover(
 
     let copies = remembered.inboxes.clone();
     let mut found = Discovered::default();
+    tables.retain(|table| is_known_or_trusted(table, &remembered, named));
+    found.unusable_tables = remove_archives_and_copies(&mut tables, &remembered, named, now);
     for table in tables {
-        if !is_known_or_trusted(&table, &remembered, named) {
-            continue;
-        }
-
         let name = table.name.clone();
         let mut stored = choose_policy(&table, &remembered);
         // An empty copy under a renamed inbox's old name has a policy that looks like its own.
@@ -147,7 +137,7 @@ pub(crate) fn discover(
             continue;
         }
         // A copied table needs an id of its own. A replaced table gets one too, so that its old
-        // name stays unmatched and is reported by rule 3.
+        // name stays unmatched and is reported by rule 4.
         if is_replaced(&table, &ordinary_tables) || found.has_id(stored.id) {
             stored.id = Uuid::new_v4();
         }
@@ -174,9 +164,38 @@ pub(crate) fn discover(
 /// Whether the operator or an earlier run has named the table, or it is marked as an inbox by an
 /// owner who may write to the schema `inboxd`. [`discover`] ignores all other tables.
 fn is_known_or_trusted(table: &Parent, remembered: &Remembered, named: &[QualifiedName]) -> bool {
-    let is_known = named.contains(&table.name) || remembered.copy_of_policy(&table.name).is_some();
     let is_trusted = table.is_managed() && table.owner_may_use_control_schema;
-    is_known || is_trusted
+    is_known(table, remembered, named) || is_trusted
+}
+
+fn is_known(table: &Parent, remembered: &Remembered, named: &[QualifiedName]) -> bool {
+    named.contains(&table.name) || remembered.copy_of_policy(&table.name).is_some()
+}
+
+/// Applies rule 3 of [`discover`], and returns those of the removed tables that rule 4 reports.
+fn remove_archives_and_copies(
+    tables: &mut Vec<Parent>,
+    remembered: &Remembered,
+    named: &[QualifiedName],
+    now: DateTime<Utc>,
+) -> Vec<UnusableTable> {
+    let mut removed = Vec::new();
+    let mut reported = Vec::new();
+    for table in tables.iter() {
+        let inbox = other_owner_of_functions(table, tables, remembered, now);
+        if inbox.is_some() || (table.is_managed() && is_archive(table, remembered, now)) {
+            removed.push(table.oid);
+            // The record follows a rename, but consumers may continue to use the first name.
+            let has_first_name = inbox
+                .and_then(|inbox| Some(inbox.name.sibling(&inbox.object_prefix()?.name)))
+                .is_some_and(|first_name| first_name == table.name);
+            if has_first_name || is_known(table, remembered, named) {
+                reported.push(UnusableTable::new(table.name.clone(), Defect::NotManaged));
+            }
+        }
+    }
+    tables.retain(|table| !removed.contains(&table.oid));
+    reported
 }
 
 /// How well a table's comment supports its claim to an inbox id, the best first. A copied table has
@@ -349,6 +368,8 @@ fn forget_harmless_losses(inbox: &mut Inbox, now: DateTime<Utc>) {
 
 #[cfg(test)]
 mod tests {
+    use std::ops::RangeInclusive;
+
     use super::*;
     use crate::service::fixtures::*;
 
@@ -403,13 +424,29 @@ mod tests {
         assert_eq!(summary(&found), "inbox, typo NoTable");
     }
 
-    #[test]
-    fn a_copy_of_an_inbox_does_not_take_the_id_of_the_original() {
-        let facts = Facts::guarded();
-        let copy = Parent {
-            name: name("a_copy"),
+    /// A table with the policy, the triggers and the functions of the inbox, which has taken the
+    /// partitions of these days from it.
+    fn copy_with_days(facts: &mut Facts, table: &str, days: RangeInclusive<u32>) -> Parent {
+        let mut copy = Parent {
+            oid: 2,
+            name: name(table),
+            partition_relations: Vec::new(),
             ..facts.table.clone()
         };
+        for day in days {
+            copy.partition_relations.push(facts.partition(day).clone());
+            facts.drop_partition(day);
+        }
+        copy
+    }
+
+    const NO_DAYS: RangeInclusive<u32> = RangeInclusive::new(1, 0);
+
+    #[test]
+    fn a_copy_with_functions_of_its_own_is_an_inbox_and_does_not_take_the_id_of_the_original() {
+        let facts = Facts::guarded();
+        let mut copy = copy_with_days(&mut facts.clone(), "a_copy", 18..=24);
+        copy.objects.as_mut().unwrap().names.prefix = name("other.inbox");
 
         let found = facts.discover_beside(vec![copy], &[]);
         assert_eq!(summary(&found), "a_copy, inbox");
@@ -418,17 +455,83 @@ mod tests {
     }
 
     #[test]
-    fn an_empty_copy_under_the_old_name_does_not_take_the_id_of_a_renamed_inbox() {
-        let facts = Facts::guarded().with(|facts| facts.table.name = name("renamed"));
-        let copy = Parent {
-            name: name("inbox"),
-            partition_relations: Vec::new(),
-            ..facts.table.clone()
-        };
+    fn an_empty_copy_under_the_old_name_is_reported_and_does_not_take_the_id_of_a_renamed_inbox() {
+        for (has_triggers, recorded) in [(false, "inbox"), (true, "inbox"), (true, "renamed")] {
+            let mut facts = Facts::guarded().with(|facts| facts.table.name = name("renamed"));
+            facts.copy.as_mut().unwrap().table = name(recorded);
+            let mut copy = copy_with_days(&mut facts, "inbox", NO_DAYS);
+            copy.objects.take_if(|_| !has_triggers);
 
-        let found = facts.discover_beside(vec![copy], &[]);
-        assert_eq!(summary(&found), "renamed, inbox NotManaged");
-        assert_eq!(found.inboxes[0].stored.id, stored_policy().id);
+            let found = facts.discover_beside(vec![copy], &[]);
+            assert_eq!(summary(&found), "renamed, inbox NotManaged");
+            assert_eq!(found.inboxes[0].stored.id, stored_policy().id);
+        }
+    }
+
+    #[test]
+    fn of_two_tables_with_the_same_functions_the_recorded_or_else_the_newer_one_is_the_inbox() {
+        for mode in [Facts::guarded, Facts::by_message_id] {
+            for (days, is_recorded, named, expected) in [
+                (NO_DAYS, true, "inbox", "inbox"),
+                (18..=18, true, "inbox", "inbox"),
+                (18..=18, true, "other", "inbox, other NotManaged"),
+                (24..=24, true, "inbox", "inbox"),
+                (18..=22, false, "inbox", "inbox"),
+                (23..=24, false, "other", "other, inbox NotManaged"),
+                (18..=24, true, "other", "other, inbox NotManaged"),
+            ] {
+                let mut facts = mode();
+                facts.copy.take_if(|_| !is_recorded);
+                let other = copy_with_days(&mut facts, "other", days.clone());
+                let found = facts.discover_beside(vec![other], &[name(named)]);
+                assert_eq!(summary(&found), expected, "{days:?}");
+            }
+        }
+    }
+
+    #[test]
+    fn an_archive_does_not_replace_an_inbox_that_has_lost_its_partitions() {
+        let mut facts = Facts::guarded();
+        let archive = copy_with_days(&mut facts, "archive", 18..=18);
+        facts.table.partition_relations.clear();
+        assert_eq!(summary(&facts.discover_beside(vec![archive], &[])), "inbox");
+    }
+
+    #[test]
+    fn a_table_with_only_past_days_is_an_inbox_if_it_has_its_name_or_its_newest_partition() {
+        let become_archive = |facts: &mut Facts| {
+            facts.table.name = name("other");
+            facts.table.partition_relations.truncate(2);
+        };
+        let rename_in_policy =
+            |facts: &mut Facts| edit_policy(facts, "public.inbox", "public.other");
+        for mode in [Facts::guarded, Facts::by_message_id] {
+            cases! {
+                given facts = mode().with(|facts| facts.conditions.now = at(30, 12));
+                check summary(&facts.discover());
+
+                facts.copy = None => "inbox";
+                facts.table.name = name("other") => "other";
+                { facts.table.policy_comment = None; facts.drop_partition(24) } => "inbox";
+                become_archive(&mut facts) => "inbox NoTable";
+                { become_archive(&mut facts); facts.copy = None } => "";
+                { become_archive(&mut facts); rename_in_policy(&mut facts) } => "inbox NoTable";
+                {
+                    facts.drop_partition(24);
+                    facts.table.policy_comment = None;
+                    facts.table.triggers.clear();
+                } => "inbox NotManaged";
+            }
+        }
+        // The guard knows its inbox's name and last day, even if the schema `inboxd` does not.
+        cases! {
+            given facts = Facts::guarded().with(|facts| facts.conditions.now = at(30, 12));
+            check { facts.copy = None; summary(&facts.discover()) };
+
+            facts.table.name = name("other") => "other";
+            facts.drop_partition(24) => "inbox";
+            { become_archive(&mut facts); rename_in_policy(&mut facts) } => "";
+        }
     }
 
     #[test]

@@ -1,6 +1,7 @@
 //! Finds the inboxes among the catalog's facts, and their defects. Nothing here reads a clock or a
 //! database.
 
+mod archives;
 mod consumer_access;
 mod defects;
 mod discovery;
@@ -9,12 +10,14 @@ mod guard_defects;
 mod object_privileges;
 mod partitions;
 mod properties;
+mod remembered;
 mod subscribers;
 mod wider_indexes;
 
 pub(crate) use self::{
+    archives::{is_archive, other_owner_of_functions},
     defects::{check_layout, trigger_and_rule_defects},
-    discovery::{Candidates, Discovered, Remembered, UnusableTable, discover},
+    discovery::{Candidates, Discovered, UnusableTable, discover},
     functions::{
         FixedFunction, day_checksum, guard_checksum, has_other_day_function, has_outdated_guard,
         outdated_functions,
@@ -22,6 +25,7 @@ pub(crate) use self::{
     guard_defects::{FILTER_COLUMNS, guard_signature},
     object_privileges::{functions_with_wrong_privileges, relations_with_wrong_privileges},
     properties::adjustments,
+    remembered::Remembered,
     subscribers::{SubscriberRisk, publications_of, risky_publications},
     wider_indexes::wider_indexes,
 };

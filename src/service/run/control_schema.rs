@@ -5,7 +5,8 @@ use tokio_util::sync::CancellationToken;
 use crate::service::{
     error::{ErrorKind, Result},
     inbox::Parent,
-    postgres::{Session, Store, catalog, run_lock},
+    inspect::is_archive,
+    postgres::{Session, Store, catalog, run_lock, store},
 };
 
 /// Creates the schema `inboxd` if it is missing, but only if the database already has an inbox. It
@@ -33,6 +34,8 @@ pub(crate) async fn restore(session: &mut Session, stop: &CancellationToken) -> 
 pub(crate) async fn own_inboxes(session: &mut Session) -> Result<Vec<Parent>> {
     let no_further_names = &[];
     let mut tables = catalog::tables(session, no_further_names).await?.tables;
+    let remembered = store::remembered_if_present(session).await?;
+    let now = catalog::server_state(session).await?.now;
     // Any role can put inboxd's comment on its own table. That must not trick a superuser's inboxd
     // into creating the schema `inboxd` for an unprivileged role.
     let is_superuser = session.backend.login.is_superuser;
@@ -41,6 +44,7 @@ pub(crate) async fn own_inboxes(session: &mut Session) -> Result<Vec<Parent>> {
     };
     tables.retain(|table| {
         table.is_managed()
+            && !is_archive(table, &remembered, now)
             && table.partition_by().is_some()
             && table.owner.is_available
             && is_trusted(table)

@@ -57,14 +57,7 @@ impl Metadata {
     /// there, or named in the scope. Fails while the database is being restored.
     pub(crate) async fn read(session: &mut Session, scope: &Scope) -> Result<Self> {
         let mut store = Store::open(session).await?;
-        let inboxes = store.stored_policies().await?;
-        let partitions = store.partitions().await?;
-        let doubled = store.doubled().await?;
-        let mut remembered = Remembered {
-            inboxes,
-            partitions,
-            doubled,
-        };
+        let mut remembered = store.remembered().await?;
         let postponements = store.postponements().await?;
         let wraparound = store.wraparound().await?;
         let resumed_at = store.end_of_last_pause().await?;
@@ -72,7 +65,7 @@ impl Metadata {
         let mut names = scope.named_tables();
         names.extend(remembered.inboxes.iter().map(|known| known.table.clone()));
         let candidates = catalog::tables(session, &names).await?;
-        refuse_during_restore(session, &remembered.tables_from_dump(&candidates)).await?;
+        refuse_during_restore(session, &candidates.tables_from_dump(&remembered)).await?;
 
         // An undo may have removed an empty partition since the stored partitions were read. Read
         // them again, so that this partition is not reported as lost.

@@ -110,6 +110,12 @@ pub(crate) async fn store_observation(
         store.write(vec![restore_event(inbox).insert_sql()]).await?;
     }
     store.share_with(&tables).await?;
+    // A pause may protect a replication that any DDL would break.
+    if observation.pause.is_none()
+        && let Err(error) = store.upgrade_register_function().await
+    {
+        tracing::warn!(%error, "could not upgrade the function inboxd.register_consumer");
+    }
     request_doubled_counts(&mut store, context, observation).await?;
 
     let unique_at = latest_unique_times(context, stored_unique_times);

@@ -5,6 +5,8 @@ mod empty_table;
 mod evidence;
 mod forecast;
 mod keys;
+mod migrations;
+mod subscriptions;
 mod under_load;
 pub(crate) mod undo;
 mod undo_compares;

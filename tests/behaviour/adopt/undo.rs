@@ -24,7 +24,7 @@ const SHORT_LIFE: [&str; 6] = [
     "--retention=2d",
     "--removal-delay=0s",
 ];
-const UNDO: [&str; 3] = ["adopt", "--inbox=inbox", "--undo"];
+pub(super) const UNDO: [&str; 3] = ["adopt", "--inbox=inbox", "--undo"];
 const UNFINISHED: &str = "inbox: the conversion back to an ordinary table is not complete";
 
 async fn definition(scenario: &Scenario) -> String {

@@ -25,8 +25,6 @@ const MAX_NAME_BYTES: usize = 63;
 pub(super) struct Expected {
     /// The ordinary table.
     pub(super) table: Description,
-    /// The inbox as it is.
-    pub(super) inbox: Description,
     /// The partition as it is.
     pub(super) partition: Description,
     /// See [`Original::implied_keys`].
@@ -94,7 +92,6 @@ impl Expected {
         Ok(Self {
             is_identity_uncertain: uses_index || (is_full(&inbox) && !is_full(&recorded)),
             table,
-            inbox,
             partition: current,
             implied_keys,
             is_recorded,

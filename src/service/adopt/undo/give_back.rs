@@ -7,19 +7,19 @@ use super::{
     Undo, carry_over,
     description::{Description, Difference},
     expected::Expected,
+    refusals,
 };
 use crate::service::{
     adopt::{
         again::adopt_again,
+        baseline::{Baseline, Comparison},
         facts::Source,
-        step::{AdoptionStep, BUSY_HINT, LOCK_RETRIES},
+        report::Report,
+        step::{AdoptionStep, apply_last_step},
     },
     error::{Error, ErrorKind, Result},
-    inbox::{Identifier, Inbox, Parent, QualifiedName, Relation},
-    postgres::{
-        Session, Sql, WaitsFor, ddl::keep_while, guard::leftovers, retries, sql, sql_file,
-        store::inboxes,
-    },
+    inbox::{Inbox, Parent, QualifiedName, Relation},
+    postgres::{Session, ddl::keep_while, guard::leftovers, retries, sql, store::inboxes},
 };
 
 pub(super) struct GiveBack<'a> {
@@ -47,50 +47,57 @@ impl<'a> GiveBack<'a> {
     /// Makes the partition the ordinary table, and retries while the inbox is busy. Returns the
     /// differences that the operator has accepted.
     pub(super) async fn apply(&self, session: &mut Session) -> Result<Vec<Difference>> {
-        let parent = &self.inbox.parent;
-        match retries::while_busy(session, self, parent, WaitsFor::Users, LOCK_RETRIES).await {
-            Err(error) if error.kind == ErrorKind::Busy => {
-                Err(error.context(self.title()).with_hint(BUSY_HINT))
-            }
-            result => result,
-        }
-    }
-
-    fn title(&self) -> String {
-        format!("make {} an ordinary table", self.inbox.name())
+        apply_last_step(session, self, &self.inbox.parent).await
     }
 
     /// Builds the one transaction that replaces the inbox. The comparison comes last, so that it
     /// sees the publications too, and a difference rolls everything back.
-    async fn plan_step(&self, session: &mut Session, expected: &Expected) -> Result<AdoptionStep> {
+    async fn plan_step(
+        &self,
+        session: &mut Session,
+        baseline: Baseline,
+        expected: &Expected,
+    ) -> Result<AdoptionStep> {
         let parent = &self.inbox.parent;
         let source = Source::read(session, parent).await?;
-        let locked =
-            carry_over::plan_locked_statements(session, parent, self.partition, expected).await?;
-        let comparison = Comparison::prepare(session).await?;
+        let mut report = Report::default();
+        report.add(refusals::check_dependents(&source));
+        report.require_ready(format!("{} cannot become an ordinary table.", parent.name))?;
+
+        let mut locked = baseline.after_exclusive_lock;
+        locked.extend(
+            carry_over::plan_locked_statements(session, parent, self.partition, expected).await?,
+        );
 
         let keep_while = keep_while::function_name(&self.inbox.object_names(), &self.inbox.stored);
         let adopt_again = adopt_again(&self.undo.context.database, self.inbox);
-        let before = vec![
-            // From here on, the transaction's first lock keeps migrations out.
-            comparison.require_unchanged_sql(parent, &expected.inbox),
+        let mut before = baseline.after_first_lock;
+        before.extend([
             inboxes::delete_sql(&parent.name),
             sql!("drop function if exists {keep_while}", keep_while),
             self.undo.event_sql(format!(
                 "undo the adoption of {}. To adopt it again, run {adopt_again}",
                 parent.name
             )),
-        ];
+        ]);
 
+        let title = format!("make {} an ordinary table", parent.name);
         let lock_timeout = self.undo.lock_timeout;
-        let mut step = AdoptionStep::exclusive(self.title(), parent, lock_timeout, before, locked);
+        let mut step = AdoptionStep::exclusive(title, parent, lock_timeout, before, locked);
         // These run as the connected role, because the table's owner may not own the publications.
         let ending = &mut step.script.as_login;
         for membership in &source.memberships {
             ending.push(membership.add_table_sql(&parent.name));
         }
         if !self.undo.accepts_differences {
-            ending.push(comparison.require_result_sql(self.partition, &expected.table));
+            // The baseline has used the same query, so inserts do not wait while it is planned.
+            let comparison = Comparison::of_description(&parent.name);
+            let differs = sql!("sqlstate 'IX010'");
+            ending.push(
+                comparison
+                    .require_sql(session, &expected.table, differs)
+                    .await?,
+            );
         }
         Ok(step)
     }
@@ -118,15 +125,15 @@ impl retries::Attempt for GiveBack<'_> {
     type Output = Vec<Difference>;
 
     async fn attempt(&self, session: &mut Session) -> Result<Vec<Difference>> {
-        let expected = Expected::read(session, &self.inbox.parent, self.partition).await?;
-        let step = self.plan_step(session, &expected).await?;
-        match session.execute(&step.script).await {
-            Ok(()) => {}
-            Err(error) if error.kind == ErrorKind::Busy => return Err(error),
+        let parent = &self.inbox.parent;
+        let baseline = Baseline::read(session, &parent.name).await?;
+        let expected = Expected::read(session, parent, self.partition).await?;
+        let step = self.plan_step(session, baseline, &expected).await?;
+        match step.attempt(session, parent).await {
             Err(error) if error.kind == ErrorKind::TableDiffers => {
                 return Err(self.explain_differences(&expected, &error)?);
             }
-            Err(error) => return Err(error.context(step.title)),
+            result => result?,
         }
 
         if !self.undo.accepts_differences {
@@ -135,50 +142,6 @@ impl retries::Attempt for GiveBack<'_> {
         }
         let actual = Description::read(session, self.partition.oid).await?;
         Ok(expected.table.differences(&actual))
-    }
-}
-
-/// Compares a table with a description, within a transaction.
-struct Comparison {
-    /// The prepared statement of `sql/catalog/description.sql`.
-    description: Identifier,
-}
-
-impl Comparison {
-    async fn prepare(session: &mut Session) -> Result<Self> {
-        let query = sql!(
-            "select json_agg(part) as parts from ({description}\n) as part",
-            description = sql!(sql_file!("catalog/description"))
-        );
-        Ok(Self {
-            description: session.prepare(query).await?,
-        })
-    }
-
-    /// Returns a statement that fails if a migration has changed the inbox since the step was
-    /// planned, so that the step is retried.
-    ///
-    /// It runs before the exclusive lock is taken, and uses the same prepared query as
-    /// [`Self::require_result_sql`]. Inserts therefore do not wait while that query is planned.
-    fn require_unchanged_sql(&self, inbox: &Parent, expected: &Description) -> Sql {
-        self.compare_or_raise_sql(inbox.oid, expected, sql!("serialization_failure"))
-    }
-
-    /// Returns a statement that fails with [`ErrorKind::TableDiffers`] unless the partition has
-    /// become the expected table.
-    fn require_result_sql(&self, partition: &Relation, expected: &Description) -> Sql {
-        self.compare_or_raise_sql(partition.oid, expected, sql!("sqlstate 'IX010'"))
-    }
-
-    /// A statement that raises the PL/pgSQL `condition` unless the table has the expected parts.
-    fn compare_or_raise_sql(&self, table_oid: u32, expected: &Description, condition: Sql) -> Sql {
-        sql!(
-            sql_file!("adopt/compare"),
-            table = table_oid.to_string(),
-            description = self.description.as_literal(),
-            expected = Sql::json(expected),
-            condition,
-        )
     }
 }
 

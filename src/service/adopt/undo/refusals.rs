@@ -63,11 +63,7 @@ pub(super) async fn check_surroundings(
     inboxd: &Command,
 ) -> Result<Vec<Finding>> {
     let table = &inbox.parent;
-    let mut findings: Vec<Finding> = source
-        .dependents
-        .iter()
-        .filter_map(check_dependent)
-        .collect();
+    let mut findings = check_dependents(source);
     for membership in &source.memberships {
         findings.extend(refusals::check_may_alter_publication(table, membership));
     }
@@ -231,13 +227,19 @@ pub(super) fn check_publications(source: &Source) -> Option<Finding> {
     ))
 }
 
-/// Returns a finding if the object would keep the undo from dropping the inbox's parent table.
+/// The objects that would keep the undo from dropping the inbox's parent table, or would lose it.
+pub(super) fn check_dependents(source: &Source) -> Vec<Finding> {
+    let dependents = source.dependents.iter();
+    dependents.filter_map(check_dependent).collect()
+}
+
 fn check_dependent(Dependent { kind, name }: &Dependent) -> Option<Finding> {
     let cause = match kind {
         DependentKind::IncomingForeignKey => format!("the foreign key {name} references the inbox"),
         DependentKind::View => format!("the view {name} depends on the inbox"),
         DependentKind::Rule | DependentKind::User => format!("{name} depends on the inbox"),
         DependentKind::PublicationException => return Some(refusals::publication_exception(name)),
+        DependentKind::Subscription => return Some(refusals::subscription(name)),
         // These prevent an adoption only.
         DependentKind::PartialConstraint
         | DependentKind::PartitionTrigger

@@ -94,6 +94,12 @@ impl Parent {
             .filter(|partition| !partition.is_detach_pending)
     }
 
+    /// The schema and the prefix of the functions that the table's triggers call, or else those of
+    /// its partitions. `None` without such a trigger.
+    pub(crate) fn object_prefix(&self) -> Option<&QualifiedName> {
+        Some(&self.objects.as_ref()?.names.prefix)
+    }
+
     /// The relations whose names match those of the guard's sequence and filter tables.
     pub(crate) fn guard_relations(&self) -> impl Iterator<Item = &Relation> {
         self.objects.iter().flat_map(|objects| &objects.relations)

@@ -8,7 +8,7 @@ use crate::service::{
     error::{Error, ErrorKind, Result},
     inbox::{Defect, Identifier, Parent, Publication, QualifiedName, Relation, RoleFacts},
     inspect::{Candidates, UnusableTable, has_other_day_function, publications_of},
-    postgres::{Session, sql, sql_file},
+    postgres::{Role, Session, sql, sql_file},
 };
 
 /// The combined result of `tables.sql`, `publications.sql`, `roles.sql` and `sequences.sql`.
@@ -57,6 +57,16 @@ pub(crate) async fn tables(session: &mut Session, names: &[QualifiedName]) -> Re
         empty_tables::find(session, table).await?;
     }
     Ok(candidates)
+}
+
+/// Reads the tables that have inboxd's comment or its triggers. `inboxd unmanage` leaves the
+/// latter.
+pub(crate) async fn present_and_former_inboxes(session: &mut Session) -> Result<Vec<Parent>> {
+    let query = sql!(
+        "select array(select tgrelid::regclass from pg_trigger where tgname = 'inboxd_update')"
+    );
+    let names: Vec<QualifiedName> = session.fetch_value(&Role::Login, query).await?;
+    Ok(read_tables(session, &names, Extent::All).await?.tables)
 }
 
 /// Reads one table, without the facts about roles and sequences that only health checks need.

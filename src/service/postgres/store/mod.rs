@@ -30,9 +30,8 @@ use super::{
 };
 use crate::service::{
     error::{Error, ErrorKind, Result},
-    inbox::{
-        Doubled, Identifier, Inbox, Parent, PartitionRow, QualifiedName, StoredPolicy, Wraparound,
-    },
+    inbox::{Identifier, Inbox, Parent, PartitionRow, QualifiedName, StoredPolicy, Wraparound},
+    inspect::Remembered,
 };
 
 /// Access to a complete, current control schema. Statements run as its owner if possible.
@@ -45,6 +44,15 @@ pub(crate) struct Store<'a> {
 /// Opens the control schema, and executes statements in one transaction.
 pub(crate) async fn write(session: &mut Session, statements: Vec<Sql>) -> Result<()> {
     Store::open(session).await?.write(statements).await
+}
+
+/// Like [`Store::remembered`], but nothing is remembered while the control schema is missing.
+pub(crate) async fn remembered_if_present(session: &mut Session) -> Result<Remembered> {
+    match Store::open(session).await {
+        Ok(mut store) => store.remembered().await,
+        Err(error) if error.kind == ErrorKind::NotInitialized => Ok(Remembered::default()),
+        Err(error) => Err(error),
+    }
 }
 
 /// Wraps a statement that only keeps a record, so that a full disk does not fail its transaction.
@@ -112,6 +120,15 @@ impl<'a> Store<'a> {
         }
     }
 
+    /// Replaces the function that an earlier build has installed for consumers, if this session
+    /// can.
+    pub(crate) async fn upgrade_register_function(&mut self) -> Result<()> {
+        let statement = self
+            .owner()
+            .map(|_| schema::install_register_function_sql());
+        self.write(Vec::from_iter(statement)).await
+    }
+
     /// Returns events, newest first. A filter by inbox also keeps the database-wide events.
     pub(crate) async fn events(
         &mut self,
@@ -159,10 +176,16 @@ impl<'a> Store<'a> {
         Ok(by_inbox)
     }
 
-    /// Returns the count of each inbox's doubled messages, by the id of the inbox.
-    pub(crate) async fn doubled(&mut self) -> Result<HashMap<Uuid, Doubled>> {
-        let rows: Vec<doubled::Row> = self.read(doubled::select_sql()).await?;
-        Ok(rows.into_iter().map(|row| (row.id, row.doubled)).collect())
+    /// Returns all that runs have saved about the inboxes and their partitions.
+    pub(crate) async fn remembered(&mut self) -> Result<Remembered> {
+        let inboxes = self.stored_policies().await?;
+        let partitions = self.partitions().await?;
+        let counts: Vec<doubled::Row> = self.read(doubled::select_sql()).await?;
+        Ok(Remembered {
+            inboxes,
+            partitions,
+            doubled: counts.into_iter().map(|it| (it.id, it.doubled)).collect(),
+        })
     }
 
     /// Returns the pause that is in effect. `None` if there is none, or if it has expired.

@@ -120,6 +120,8 @@ pub(super) async fn migrate(session: &mut Session, owner: &Owner) -> Result<()> 
         .iter()
         .map(|file| Sql::fixed(file.sql.as_str()))
         .collect();
+    statements.push(install_register_function_sql());
+    statements.push(sql!(sql_file!("privileges/let_consumers_register")));
     let comment = marker::encode(&json!({ "version": latest_version() }));
     statements.push(sql!("comment on schema inboxd is {comment}", comment));
     statements.push(grants::revoke_all_on_new_control_tables_sql());
@@ -128,6 +130,23 @@ pub(super) async fn migrate(session: &mut Session, owner: &Owner) -> Result<()> 
         .execute_as(owner, statements)
         .await
         .map_err(|error| error.context("create the schema inboxd"))
+}
+
+/// Creates `inboxd.register_consumer`, unless it exists with the same body. The schema's version
+/// does not cover that body, so that an earlier one keeps no command from working.
+pub(super) fn install_register_function_sql() -> Sql {
+    sql!(
+        "do $body$ begin
+           if not exists (
+             select from pg_proc
+             where oid = to_regprocedure('inboxd.register_consumer(regclass, text)')
+               and strpos({create}, prosrc) > 0
+           ) then
+             execute {create};
+           end if;
+         end $body$",
+        create = sql_file!("consumer/register_consumer")
+    )
 }
 
 /// What a role may do in the control schema.
