@@ -23,12 +23,18 @@ const LOG_BLOCKING_COMMANDS: &str = "
     end $$;
     create event trigger log_timeout on ddl_command_end execute function log_timeout()";
 
-/// The number at the start of a text, after any quote.
+/// The timeout at the start of a text, after any quote. Panics at a unit such as that of `'1h'`.
 fn milliseconds(text: &str) -> u32 {
-    let mut numbers = text
+    let mut words = text
         .trim_start_matches('\'')
-        .split(|c: char| !c.is_ascii_digit());
-    numbers.next().unwrap().parse().expect(text)
+        .split(|c: char| !c.is_ascii_alphanumeric());
+    let timeout = words.next().unwrap().trim_end_matches("ms");
+    timeout.parse().expect(text)
+}
+
+/// A timeout of zero means that there is none.
+fn is_within_promise(timeout: u32) -> bool {
+    (1..=PROMISED_MS).contains(&timeout)
 }
 
 /// Each `lock table` in the log that can wait and blocks inserts, with its `statement_timeout`.
@@ -99,7 +105,7 @@ async fn each_lock_that_blocks_inserts_is_requested_with_a_timeout_within_the_pr
     let log = scenario.server.log();
     for mut requests in [explicit_locks(&log), blocking_commands(&log)] {
         assert!(requests.len() > 3, "{requests:?}");
-        requests.retain(|(timeout, _)| *timeout > PROMISED_MS);
+        requests.retain(|(timeout, _)| !is_within_promise(*timeout));
         assert_eq!(requests, []);
     }
 }
@@ -145,7 +151,7 @@ async fn the_waits_of_an_attach_or_a_detach_for_all_its_locks_add_up_to_the_prom
             let was_sent = requests.iter().any(|(_, text)| text.ends_with(command));
             assert!(was_sent, "{command} after {change}");
         }
-        requests.retain(|(timeout, _)| !(1..=PROMISED_MS).contains(&(timeout * locks)));
+        requests.retain(|(timeout, _)| !is_within_promise(timeout * locks));
         assert_eq!(requests, [], "{change}");
     }
 }
@@ -184,7 +190,7 @@ async fn a_repair_or_an_undo_that_blocks_inserts_waits_neither_for_the_disk_nor_
         requests.retain(|(_, settings)| settings.contains(step));
         assert_ne!(requests, [], "{step}");
         requests.retain(|(timeout, settings)| {
-            *timeout > PROMISED_MS || !settings.ends_with("synchronous_commit off")
+            !is_within_promise(*timeout) || !settings.ends_with("synchronous_commit off")
         });
         assert_eq!(requests, []);
     }

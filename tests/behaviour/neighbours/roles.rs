@@ -325,6 +325,7 @@ async fn code_of_one_owner_does_not_intercept_the_statements_for_another() {
     scenario.inboxd_as("shop", &adopt).run().await.success();
     // A superuser's run sends its statements for `shop` to a temporary function of that name.
     let trap = "create function intercept() returns boolean language plpgsql as $$ begin
+            raise log 'trap ran in a session of %', session_user;
             create or replace function pg_temp.shop(
                 statement text, is_query boolean, out result json
             ) language plpgsql security definer as 'begin raise ''intercepted''; end';
@@ -339,6 +340,8 @@ async fn code_of_one_owner_does_not_intercept_the_statements_for_another() {
 
     scenario.skip_days(1);
     scenario.inboxd_as("postgres", &["run"]).run().await;
+    let log = scenario.server.log();
+    assert!(log.contains("trap ran in a session of postgres"), "{log}");
     assert!(scenario.is_attached("shop.orders_2027_03_09").await);
 }
 

@@ -30,6 +30,14 @@ async fn gate_before_recording(scenario: &Scenario, value: &str) -> Gate {
     gate
 }
 
+/// Panics unless a session waits for [`LOCK_SEQUENCE`]. One that had ended, or that waited for
+/// another lock, would not have reached the race.
+async fn assert_waits_for_sequence(scenario: &Scenario) {
+    let waiting = "select count(*) from pg_locks
+        where not granted and classid = x'696e6279'::int and objid = 'inbox_latest'::regclass";
+    assert_eq!(scenario.admin.value::<i64>(waiting).await, 1);
+}
+
 /// An inbox whose next run raises the sequence to tomorrow, when it opens a new partition.
 async fn with_unrecorded_row_of_tomorrow() -> Scenario {
     let scenario = Scenario::inbox().await;
@@ -53,6 +61,7 @@ async fn an_insert_that_has_waited_to_record_its_day_does_not_hide_a_later_one()
     let scenario = Scenario::inbox().await;
     let later = scenario.open_transaction(LOCK_SEQUENCE).await;
     let earlier = start_statement(&scenario.app, &insert_on_day(2, 1)).await;
+    assert_waits_for_sequence(&scenario).await;
     assert_eq!(finish(later, &insert_on_day(3, 2)).await.err(), None);
     assert_eq!(earlier.await.unwrap(), Ok(1));
 
@@ -124,6 +133,7 @@ async fn a_run_that_has_waited_to_record_a_day_does_not_hide_a_later_one() {
     let scenario = with_unrecorded_row_of_tomorrow().await;
     let later = scenario.open_transaction(LOCK_SEQUENCE).await;
     let run = start_command(&scenario, scenario.inboxd(&["run"])).await;
+    assert_waits_for_sequence(&scenario).await;
     assert_eq!(finish(later, &insert_on_day(3, 2)).await.err(), None);
     run.await.unwrap();
 
