@@ -156,6 +156,10 @@ async fn an_error_of_the_server_decides_what_becomes_of_the_message() {
         ("57014", ErrorKind::Unavailable, Disposition::Pause),
         ("IX002", ErrorKind::Blocked, Disposition::Pause),
         ("42501", ErrorKind::Blocked, Disposition::Pause),
+        ("23502", ErrorKind::Blocked, Disposition::Pause),
+        ("2200H", ErrorKind::Blocked, Disposition::Pause),
+        ("XX001", ErrorKind::Blocked, Disposition::Pause),
+        ("XX002", ErrorKind::Blocked, Disposition::Pause),
         ("23514", ErrorKind::NoPartition, Disposition::Pause),
         ("P0001", ErrorKind::Database, Disposition::Retry),
     ] {
@@ -259,6 +263,35 @@ async fn a_cause_is_recognised_however_the_handler_wraps_it() {
             .unwrap_err();
         assert_eq!(error.kind(), ErrorKind::Rejected);
         assert_eq!(error.to_string().matches("no stock").count(), 1, "{error}");
+    }
+}
+
+#[tokio::test]
+async fn a_handler_that_rejects_on_every_error_rejects_no_message_during_an_outage() {
+    let database = database().await;
+    let tables = "create table inbox (message_id text unique);
+        create table ledger (month int) partition by list (month)";
+    database.execute(tables).await;
+    let (inbox, message) = (Inbox::new("inbox").unwrap(), message("order-1"));
+    for (statement, disposition) in [
+        ("raise disk_full", Disposition::Pause),
+        ("raise read_only_sql_transaction", Disposition::Pause),
+        ("perform from missing", Disposition::Pause),
+        ("insert into ledger values (1)", Disposition::Pause),
+        ("raise lock_not_available", Disposition::Retry),
+        (
+            "raise idle_in_transaction_session_timeout",
+            Disposition::Retry,
+        ),
+        ("perform 1 / 0", Disposition::Reject),
+    ] {
+        let result = inbox.process(&database.pool, &message, async |mut transaction| {
+            let block = sqlx::AssertSqlSafe(format!("do $$ begin {statement}; end $$"));
+            let result = sqlx::raw_sql(block).execute(&mut *transaction).await;
+            result.map_err(Failure::reject)
+        });
+        let error = result.await.unwrap_err();
+        assert_eq!(error.disposition(), disposition, "{statement}: {error}");
     }
 }
 

@@ -162,6 +162,22 @@ async fn an_insert_that_could_miss_a_duplicate_or_invent_one_is_refused() {
 }
 
 #[tokio::test]
+async fn a_claim_rejects_a_bad_message_only_on_its_own_and_never_with_its_batch() {
+    let database = database().await;
+    let table = "create table inbox (message_id varchar(3) unique)";
+    database.execute(table).await;
+    let inbox = Inbox::new("inbox").unwrap();
+    let batch = ["a", "too long"].map(message);
+    for (messages, disposition) in [
+        (&batch[..], Disposition::Retry),
+        (&batch[1..], Disposition::Reject),
+    ] {
+        let error = claim(&inbox, &database, messages).await.unwrap_err();
+        assert_eq!(error.disposition(), disposition, "{error}");
+    }
+}
+
+#[tokio::test]
 async fn a_clash_with_another_unique_key_is_no_duplicate() {
     let database = database().await;
     database
@@ -355,6 +371,10 @@ async fn a_long_topic_is_cut_unless_it_is_part_of_the_key() {
         255
     );
 
+    // PostgreSQL cannot store a NUL character.
+    let with_nul = [Message::new(message("b").id, "orders\0")];
+    assert_eq!(claim(&inbox, &database, &with_nul).await.unwrap(), [true]);
+
     let keyed =
         "create table keyed (message_id text, topic varchar(255), unique (topic, message_id))";
     database.execute(keyed).await;
@@ -381,6 +401,32 @@ async fn a_column_can_be_null_unless_it_is_part_of_the_key() {
     assert_eq!(notes.await, [Some(1), None]);
     let result = claim(&inbox, &database, &[row("c", None, None)]).await;
     assert_eq!(result.unwrap_err().kind(), ErrorKind::Rejected);
+}
+
+#[tokio::test]
+async fn each_message_of_a_batch_stores_its_own_columns() {
+    let database = database().await;
+    let table = "create table inbox (message_id text unique, note int default 7)";
+    database.execute(table).await;
+    let inbox = Inbox::new("inbox").unwrap();
+    let batch = [message("a"), message("b").with("note", 1), message("c")];
+    assert_eq!(claim(&inbox, &database, &batch).await.unwrap(), [true; 3]);
+    let notes = "select array_agg(note order by message_id) from inbox";
+    assert_eq!(database.value::<Vec<i32>>(notes).await, [7, 1, 7]);
+}
+
+#[tokio::test]
+async fn a_rejected_id_is_accepted_once_a_migration_has_widened_its_column() {
+    let database = database().await;
+    let table = "create table inbox (message_id int unique)";
+    database.execute(table).await;
+    let (inbox, large) = (Inbox::new("inbox").unwrap(), [message("3000000000")]);
+    let result = claim(&inbox, &database, &large).await;
+    assert_eq!(result.unwrap_err().kind(), ErrorKind::Rejected);
+
+    let widen = "alter table inbox alter message_id type bigint";
+    database.execute(widen).await;
+    assert_eq!(claim(&inbox, &database, &large).await.unwrap(), [true]);
 }
 
 #[tokio::test]
