@@ -1,7 +1,7 @@
 //! The refusals and warnings that come before `inboxd adopt` changes anything.
 
 use super::*;
-use crate::support::{Database, Server, scenario::attempt_on};
+use crate::support::{Database, Server, gate::Gate, scenario::attempt_on};
 
 /// The rest of `create table t`, and a part of the reason for its refusal.
 const REFUSALS: &[(&str, &str)] = &[
@@ -35,6 +35,22 @@ const REFUSALS: &[(&str, &str)] = &[
         "(id int unique); create view recent as table t",
         "view public.recent",
     ),
+    (
+        "(id int) partition by hash (id);
+         create table t1 partition of t (unique (id)) for values with (modulus 1, remainder 0);
+         create table refunds (id int references t1 (id))",
+        "refunds_id_fkey of public.refunds references the table",
+    ),
+    (
+        "(id int unique); create table orders (id int);
+         create policy seen on orders using (id in (table t))",
+        "policy seen on table public.orders uses the table",
+    ),
+    (
+        "(id int generated always as identity unique);
+         create table notes (id int default nextval('t_id_seq'))",
+        "of table public.notes uses the table, its row type or its sequence",
+    ),
     ("(id int unique); create table log (row t)", "row type"),
     (
         "(id int unique); create function f() returns int return (table t)",
@@ -63,13 +79,22 @@ const REFUSALS: &[(&str, &str)] = &[
         "(id int unique); alter table t add check (id > 0) not valid",
         "not valid",
     ),
+    ("(id int unique check (id > 0) no inherit)", "no inherit"),
     (
         "(id int unique); create table child () inherits (t)",
         "inheritance",
     ),
     (
+        "(id int unique); create table base (); alter table t inherit base",
+        "inheritance",
+    ),
+    (
         "(id int unique); create publication few for table t where (id > 0)",
         "row filter",
+    ),
+    (
+        "(id int unique, secret text); create publication ids for table t (id)",
+        "row filter or a column list",
     ),
     (
         "(id int unique, twice int generated always as (2 * id) stored);
@@ -123,6 +148,32 @@ async fn a_refusal_has_its_reason_is_that_of_the_dry_run_and_changes_nothing() {
                 .fails(1, reason);
         }
         assert_eq!(scenario.admin.schema(&[]).await, before, "{rest}");
+    }
+}
+
+#[tokio::test]
+async fn an_obstacle_that_appears_between_two_steps_fails_the_adoption() {
+    // After the first of these, the plan still has its steps. After the second, it has none.
+    for (migration, reason) in [
+        (
+            "alter table inbox add unique (topic)",
+            "inbox_topic_key will be enforced only within each partition",
+        ),
+        (
+            "create view recent as select topic from inbox",
+            "view public.recent",
+        ),
+    ] {
+        let scenario = table_with_a_message().await;
+        let gate = Gate::before_ddl(&scenario, "current_query() ~ 'validate constraint'").await;
+        let adopt = scenario.inboxd(&["adopt", "--inbox=inbox", "--yes", "--key=message_id"]);
+        let adoption = gate.stop(adopt).await;
+        scenario.app.execute(migration).await;
+        gate.open().await;
+
+        let adoption = adoption.await.unwrap();
+        assert!(scenario.admin.is_inbox_ordinary().await, "{migration}");
+        adoption.fails(1, reason);
     }
 }
 

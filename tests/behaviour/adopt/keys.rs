@@ -36,6 +36,38 @@ async fn the_key_is_chosen_only_if_no_other_could_be_meant() {
     }
 }
 
+/// Such a key is hashed by its sort key, and a filter would keep the hashes of the old ICU version.
+#[tokio::test]
+async fn a_key_that_ignores_case_is_refused_because_an_icu_upgrade_would_hide_its_duplicates() {
+    let scenario = Scenario::empty().await;
+    let icu = "select exists (select from pg_collation where collname = 'und-x-icu')";
+    let has_icu: bool = scenario.admin.value(icu).await;
+    if !has_icu && scenario.admin.lacks("ICU from conda-forge", 17).await {
+        return;
+    }
+    let table = "create collation any_case
+            (provider = icu, locale = 'und-u-ks-level2', deterministic = false);
+        create table inbox (event text collate any_case primary key);
+        insert into inbox values ('a')";
+    scenario.app.execute(table).await;
+    let adopt = scenario.inboxd(&["adopt", "--inbox=inbox", "--yes"]);
+    let adoption = adopt.run().await;
+
+    // In an inbox, the filter would now cover the stored row.
+    scenario.skip_days(2);
+    scenario.inboxd(&["run"]).run().await;
+    // This gives the collation other sort keys, as a new version of ICU can.
+    let upgrade = "create collation upgraded
+            (provider = icu, locale = 'und-u-ks-level1', deterministic = false);
+        with old as (delete from pg_collation where collname = 'any_case' returning oid)
+        update pg_collation set oid = (table old) where collname = 'upgraded'";
+    scenario.admin.execute(upgrade).await;
+
+    let duplicate = "insert into inbox values ('A') on conflict do nothing";
+    assert_eq!(attempt(&scenario.app, duplicate).await, Ok(0));
+    adoption.fails(1, "cannot hash");
+}
+
 #[tokio::test]
 #[ignore = "slow"]
 async fn the_printed_command_adopts_a_table_with_a_generated_uuid_beside_its_key() {

@@ -1,5 +1,6 @@
 //! `inboxd adopt` turns a table into an inbox, with its rows, grants and constraints.
 
+mod access;
 mod dry_run;
 mod empty_table;
 mod evidence;
@@ -10,6 +11,7 @@ mod subscriptions;
 mod under_load;
 pub(crate) mod undo;
 mod undo_compares;
+mod undo_keeps_rows;
 mod undo_twin;
 mod undo_under_load;
 mod waits;

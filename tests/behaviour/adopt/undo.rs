@@ -186,6 +186,21 @@ async fn an_undo_is_refused_with_the_remedy_before_it_changes_anything() {
             "drop view recent",
         ),
         (
+            "create view one_day as select topic from inbox_2027_03_03",
+            "view public.one_day depends on the partition",
+            "drop view one_day",
+        ),
+        (
+            "create table backlog partition of inbox default",
+            "a default partition",
+            "drop table backlog",
+        ),
+        (
+            "create trigger skip before insert on inbox for each row execute function nothing()",
+            "trigger can discard or change messages",
+            "drop trigger skip on inbox",
+        ),
+        (
             "revoke create on schema inboxd_partitions from app",
             "grant create on schema",
             "grant create on schema inboxd_partitions to app",

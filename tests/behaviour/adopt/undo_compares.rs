@@ -48,6 +48,23 @@ async fn keys_come_back_with_their_kinds_and_names_after_the_old_table_has_expir
 }
 
 #[tokio::test]
+async fn the_message_key_stays_unique_although_its_original_index_cannot_come_back() {
+    let scenario = Scenario::empty().await;
+    let table = "create table inbox (
+        message_id uuid not null, topic text, note text, unique (message_id) include (note))";
+    scenario.app.execute(table).await;
+    scenario.ok(&[&ADOPT[..], &["--ahead=1"]].concat()).await;
+    let_the_adopted_table_expire(&scenario).await;
+    scenario.app.execute("alter table inbox drop note").await;
+    assert_eq!(scenario.deliver(1).await, Ok(1));
+
+    scenario
+        .ok(&[&UNDO[..], &["--accept-differences"]].concat())
+        .await;
+    assert_eq!(scenario.deliver(1).await, Ok(0));
+}
+
+#[tokio::test]
 #[ignore = "slow"]
 async fn forced_row_security_stays_or_is_refused_while_it_would_hide_rows_that_must_move() {
     let scenario = table_with_a_message().await;

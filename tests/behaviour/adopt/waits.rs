@@ -1,7 +1,8 @@
-//! An adoption or an undo that is held up says by whom, and says each thing once.
+//! An adoption or an undo that is held up says by whom, and says each thing once. Inserts do not
+//! wait with it.
 
 use super::*;
-use crate::support::{Server, Service, eventually};
+use crate::support::{Server, Service, eventually, scenario::commit};
 
 async fn wait_for_output(program: &Service, text: &str) {
     eventually(text, async || program.log().contains(text).then_some(())).await;
@@ -24,6 +25,23 @@ async fn assert_names_blocker(scenario: &Scenario, flag: &str, statement: &str) 
     scenario.app.execute(&remedy).await;
     assert!(program.ended().await.success(), "{}", program.log());
     assert_eq!(program.log().matches(&remedy).count(), 1);
+}
+
+#[tokio::test]
+async fn an_insert_that_queues_behind_an_adoption_does_not_wait_for_the_reader_that_blocks_it() {
+    let scenario = table_with_a_message().await;
+    let reader = scenario.open_transaction("table inbox").await;
+    // The default timeout would make each wait too short to be seen.
+    let adopt = ["adopt", "--inbox=inbox", "--yes", "--lock-timeout=500ms"];
+    let mut adoption = scenario.inboxd(&adopt).start();
+    scenario
+        .wait_for("select from pg_locks where not granted and mode = 'AccessExclusiveLock'")
+        .await;
+
+    let queued = format!("set lock_timeout = '10s'; {}", insert(2));
+    assert_eq!(attempt(&scenario.app, &queued).await, Ok(1));
+    commit(reader).await;
+    assert!(adoption.ended().await.success(), "{}", adoption.log());
 }
 
 #[tokio::test]

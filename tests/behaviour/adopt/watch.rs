@@ -361,6 +361,10 @@ async fn a_watch_ends_when_its_command_is_killed_and_an_undo_removes_its_trigger
     scenario.admin.wait_for_end_of_inboxd().await;
     scenario.server.clock.step(TimeDelta::seconds(4));
     assert!(!is_counted().await);
+    // The row trigger still fires for an update of the key, and must not discard that update.
+    let update = "update inbox set message_id = gen_random_uuid()";
+    let rows = attempt(&consumer, "table inbox").await.unwrap();
+    assert_eq!(attempt(&consumer, update).await, Ok(rows));
 
     let change = "alter table inbox alter message_id type text";
     let error = scenario.app.psql(change).await.unwrap_err();

@@ -45,6 +45,22 @@ async fn a_duplicate_is_found_both_while_the_undo_moves_its_row_and_before() {
     assert_eq!(attempt(&scenario.app, "table inbox").await, Ok(2));
 }
 
+#[tokio::test]
+async fn an_undo_repairs_a_disabled_guard_before_it_moves_a_row() {
+    let scenario = Scenario::inbox_with(&["--ahead=1"]).await;
+    assert_eq!(scenario.deliver(2).await, Ok(1));
+    scenario.live_days(1).await;
+    let disable = "alter table inbox disable trigger inboxd_guard";
+    scenario.app.execute(disable).await;
+
+    // The first batch has only message 1.
+    let gate = gate_after_batch(&scenario).await;
+    let undo = gate.stop(scenario.inboxd(&UNDO)).await;
+    assert_eq!(scenario.deliver(2).await, Ok(0));
+    gate.open().await;
+    undo.await.unwrap().success();
+}
+
 /// A batch that waited for the key would block the duplicates of its other rows, and then fail.
 #[tokio::test]
 async fn an_undo_skips_a_row_whose_key_is_locked_and_moves_all_others() {
