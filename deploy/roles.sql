@@ -30,5 +30,5 @@ end $$;
 
 -- The right to insert. Name it in the configuration, consumer_roles = ["inbox_consumer"], and grant
 -- it to applications: grant inbox_consumer to orders;
--- If an application owns the inbox, as after an adoption, name the applications' own roles instead.
+-- If an application has remained the owner of the inbox, name the applications' own roles instead.
 create role inbox_consumer nologin;

@@ -96,8 +96,20 @@ bare_name (function, name) as materialized (
   from called, regexp_matches(prosrc, '(?<![.\w''])(?<!\.")\w+(?![.\w])', 'g') as word
   where probin is null and coalesce(proconfig::text, '') !~ 'search_path'
 ),
--- The schemas in which the consumers most likely look for those names, the likeliest first.
-likely_schema (oid, position) as (
+-- The words and operators in those functions, and in the functions that they call.
+word (name) as (
+  with recursive word (name) as (
+    select proname from called where oid in (select function from bare_name)
+    union
+    select coalesce(token[1], lower(token[2]))::name
+    from word
+    join pg_proc on proname = name and oid >= 16384 and probin is null
+    cross join regexp_matches(prosrc, '"([^"]+)"|(\w+|[-+*/<>=~!@#%^&|?]+)', 'g') as token
+  )
+  table word
+),
+-- Their search_path begins with the table's schema, their own schemas, and the default path.
+usual_schema (oid, position) as (
   select relnamespace, -1 from source
   union all
   select pronamespace, 0 from called where oid in (select function from bare_name)
@@ -108,21 +120,21 @@ likely_schema (oid, position) as (
   ) with ordinality as entry (name, position)
   join pg_namespace on entry.name in (nspname, quote_ident(nspname))
 ),
--- The best schema for each name. A schema that a mere consumer owns could hold a trap.
+-- A word that is not found there adds another schema, but none that a mere consumer owns.
 needed_schema (oid) as (
   select distinct on (name) schema
-  from source, bare_name
+  from source, called, word
   cross join lateral (
-    select relnamespace from pg_class where relname = name
-    union select pronamespace from pg_proc where proname = name
-    union select typnamespace from pg_type where typname = name
-  ) as object (schema)
-  join pg_namespace on pg_namespace.oid = schema and nspname !~ '^pg_(temp|toast)'
-  join called on called.oid = function
-  left join likely_schema on likely_schema.oid = schema
+    select oid, relnamespace from pg_class where relname = name
+    union select oid, pronamespace from pg_proc where proname = name
+    union select oid, typnamespace from pg_type where typname = name
+    union select oid, oprnamespace from pg_operator where oprname = name
+  ) as object (oid, schema)
+  join pg_namespace on pg_namespace.oid = schema and nspname !~ '^pg_' and object.oid >= 16384
+  left join usual_schema on usual_schema.oid = schema
   where pg_has_role(nspowner, relowner, 'member') or pg_has_role(nspowner, proowner, 'member')
     or not has_any_column_privilege(nspowner, source.oid, 'insert') or position is not null
-  order by name, nspname <> 'pg_catalog', position, schema
+  order by name, position, schema
 ),
 
 -- The objects that cannot follow the table's name to an inbox. Those that can, but would be a
@@ -238,9 +250,9 @@ select
   array(select to_json(dependent) from dependent order by kind, name) as dependents,
   array(
     select nspname
-    from (table likely_schema union all select oid, null from needed_schema) as listed
+    from (table usual_schema union all select oid, null from needed_schema) as listed
     join pg_namespace using (oid)
-    where nspname !~ '^(pg_|information_schema$)'
+    where nspname !~ '^pg_'
     group by nspname order by min(position), nspname
   ) as schemas_for_functions,
   array(

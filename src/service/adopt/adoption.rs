@@ -185,7 +185,7 @@ impl Adoption {
             progress(&step.title);
             last_plan = if plan.pending_switch().is_some() {
                 let adoption = self;
-                Some(apply_last_step(session, &LastStep { adoption, table }, table).await?)
+                Some(apply_last_step(session, &SwitchAttempt { adoption, table }, table).await?)
             } else {
                 step.apply(session, table).await?;
                 Some(plan)
@@ -357,12 +357,12 @@ impl Adoption {
 }
 
 /// The switch. Each attempt plans again, because a migration may be what the last one waited for.
-struct LastStep<'a> {
+struct SwitchAttempt<'a> {
     adoption: &'a Adoption,
     table: &'a Parent,
 }
 
-impl retries::Attempt for LastStep<'_> {
+impl retries::Attempt for SwitchAttempt<'_> {
     type Output = AdoptionPlan;
 
     /// Does nothing if a migration has made an earlier step necessary again.

@@ -19,7 +19,7 @@ use crate::service::{
     inbox::{
         Bound, Day, Inbox, Key, Parent, Partition, Policy, Range, Relation, Settings, StoredPolicy,
     },
-    inspect::{is_archive, other_owner_of_functions},
+    inspect::{inbox_with_same_functions, is_archive},
     plan::removal_at,
     postgres::{
         Part, Session, catalog,
@@ -37,12 +37,13 @@ pub(super) async fn plan(
     let key = key_of_partitioned(request, table, key)?;
     let server = catalog::server_state(session).await?;
     let mut report = Report::default();
+    report.add(check_control_schema(session, table).await?);
     let mut is_inbox = false;
-    if table.uses_our_objects() {
+    if report.is_ready() && table.uses_our_objects() {
         let remembered = store::remembered_if_present(session).await?;
         let tables = catalog::present_and_former_inboxes(session).await?;
-        let owner = other_owner_of_functions(table, &tables, &remembered, server.now);
-        report.add(owner.map(refusals::explain_shared_functions));
+        let other = inbox_with_same_functions(table, &tables, &remembered, server.now);
+        report.add(other.map(refusals::explain_shared_functions));
         is_inbox = table.is_managed() && !is_archive(table, &remembered, server.now);
     }
 
@@ -64,7 +65,6 @@ pub(super) async fn plan(
     report.add(refusals::check_owner(table));
     report.add(refusals::check_incoming_foreign_keys(&source));
     report.add(refusals::check_last_bound(table, server.now));
-    report.add(check_control_schema(session, table).await?);
     // Only the owner is sure to be allowed to read the ids.
     if report.is_ready() {
         report.add(check_ids(session, &inbox).await?);

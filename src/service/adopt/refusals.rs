@@ -312,9 +312,9 @@ fn explain_dependent(dependent: &Dependent, source: &Source) -> Finding {
             ),
             // Unless `pg_temp` is listed, it comes first, and any role can create objects there.
             format!(
-                "Check that the following statement lists the schemas that the function uses, and \
-                 that no consumer may create objects in them. Then run `alter function {name} set \
-                 search_path = {}, pg_temp`",
+                "Check that the following statement lists every schema that the function needs, \
+                 and that no consumer may create objects in one of them. Then run `alter function \
+                 {name} set search_path = {}, pg_temp`",
                 Sql::join(&source.schemas_for_functions, ", ")
             ),
         ),

@@ -133,16 +133,7 @@ async fn is_default_handed_back(session: &mut Session) -> Result<bool> {
 
 /// Whether the schema `inboxd` exists and is complete.
 pub(crate) async fn has_control_schema(session: &mut Session) -> Result<bool> {
-    Ok(open_store_if_present(session).await?.is_some())
-}
-
-/// Opens the schema `inboxd`. `None` at the first `init`, which has not created it yet.
-async fn open_store_if_present(session: &mut Session) -> Result<Option<Store<'_>>> {
-    match Store::open(session).await {
-        Ok(store) => Ok(Some(store)),
-        Err(error) if error.kind == ErrorKind::NotInitialized => Ok(None),
-        Err(error) => Err(error),
-    }
+    Ok(Store::open_if_present(session).await?.is_some())
 }
 
 /// Finds all inboxes, including those outside the scope. Works even without the schema `inboxd`.
@@ -311,7 +302,7 @@ async fn policy_of_dropped(
 /// Chooses the owner of a new inbox. It prefers the owner of the schema `inboxd` to the connected
 /// role, so that the service can maintain a table that a DBA creates.
 async fn choose_owner(session: &mut Session, table: &QualifiedName) -> Result<Identifier> {
-    let store = open_store_if_present(session).await?;
+    let store = Store::open_if_present(session).await?;
     let schema_owner = store.and_then(|store| store.owner());
     if let Some(owner) = schema_owner
         && catalog::may_create_in(session, &owner, &table.schema).await?

@@ -95,7 +95,8 @@ async fn clean_up(
 
     // The record goes first, so that an obstacle to the drop cannot keep the status failing.
     let has_record = unusable.is_some_and(|it| {
-        it.defect == Defect::NotManaged || !table.as_ref().is_some_and(Parent::is_managed)
+        let is_recorded_copy = it.defect == Defect::NotManaged && it.former_policy.is_some();
+        is_recorded_copy || !table.as_ref().is_some_and(Parent::is_managed)
     });
     if has_record {
         store::write(session, unregister_sql(context, &unmanaged)).await?;

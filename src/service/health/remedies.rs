@@ -254,7 +254,7 @@ fn remedy(defect: &Defect, inbox: &QualifiedName, inboxd: &Command) -> Option<St
              an inbox. If it was created anew, by hand or by a tool such as Citus's \
              alter_distributed_table, adopt it with its former policy and restore its retention \
              holds. If the table is meant to be an ordinary table, {UNCONFIGURE}, and run \
-             {unmanage}.",
+             {unmanage}. A copy that has an inbox's former name must be renamed or dropped.",
             inboxd.with("adopt --dry-run").with_inbox(inbox)
         ),
         Defect::Unreadable(_) => {

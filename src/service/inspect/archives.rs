@@ -5,7 +5,7 @@ use std::cmp::Reverse;
 
 use chrono::{DateTime, Utc};
 
-use super::remembered::Remembered;
+use super::{guard_defects::is_signature_of, remembered::Remembered};
 use crate::service::inbox::{Bound, Parent, StoredPolicy};
 
 /// Returns the table that owns the functions to which `table` leads, if that is another one.
@@ -17,7 +17,7 @@ use crate::service::inbox::{Bound, Parent, StoredPolicy};
 /// 3. Its name is recorded in the schema `inboxd`.
 /// 4. It has the newest partition.
 /// 5. It is the oldest table.
-pub(crate) fn other_owner_of_functions<'a>(
+pub(crate) fn inbox_with_same_functions<'a>(
     table: &Parent,
     tables: &'a [Parent],
     remembered: &Remembered,
@@ -48,25 +48,23 @@ pub(crate) fn is_archive(table: &Parent, remembered: &Remembered, now: DateTime<
         .and_then(|policy| remembered.inboxes.iter().find(|it| it.id == policy.id))
         .or(remembered.copy_of_policy(&table.name));
 
-    // If the partitions have run out, inserts stay with the newest one, which is then not past.
+    // Once the partitions have run out, the newest one still counts as today's.
     let last_open = table.guard_state().map(|it| it.open.last_day.start());
     let rows = record.and_then(|record| remembered.partitions.get(&record.id));
     let last_recorded = rows.and_then(|rows| rows.iter().map(|row| row.range.from).max());
-    let mut present = [
-        Some(Bound::At(now)),
-        last_open.map(Bound::At),
-        last_recorded,
-    ]
-    .into_iter();
-    let end = end_of_our_partitions(table);
-    let has_only_past_days = present.all(|time| time.is_none_or(|time| end <= time));
+    let today = [last_open.map(Bound::At), last_recorded]
+        .into_iter()
+        .flatten()
+        .fold(Bound::At(now), Bound::min);
 
+    let has_only_past_days = end_of_our_partitions(table) <= today;
     let has_received_objects = table.objects.is_some() || !table.partition_relations.is_empty();
     has_received_objects && has_only_past_days && !is_original(table, record)
 }
 
-/// Whether a table has a policy or triggers of inboxd, and the name that their inbox last had. The
-/// name in the policy counts least, because a search and replace in a dump changes it too.
+/// Whether a table has a policy or triggers of inboxd, and the name that their inbox last had. That
+/// name comes from the record, or else from the guard. The policy is the last resort, because a
+/// search and replace in a dump changes its name too.
 fn is_original(table: &Parent, record: Option<&StoredPolicy>) -> bool {
     let policy = table.stored_policy();
     if policy.is_none() && !table.triggers.iter().any(|it| it.has_our_name()) {
@@ -74,7 +72,7 @@ fn is_original(table: &Parent, record: Option<&StoredPolicy>) -> bool {
     }
     match (record, table.guard_state()) {
         (Some(record), _) => record.table == table.name,
-        (None, Some(guard)) => guard.signature.starts_with(&format!("{} (", table.name)),
+        (None, Some(guard)) => is_signature_of(&guard.signature, table),
         (None, None) => policy.is_none_or(|policy| policy.table == table.name),
     }
 }

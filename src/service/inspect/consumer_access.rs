@@ -36,7 +36,7 @@ fn logins_of<'a>(table: &'a Parent, group: Option<&Identifier>) -> Vec<&'a RoleF
     logins
 }
 
-/// Chooses one member of each consumer role that can log in, to be stored with the policy. If all
+/// For each consumer role, chooses a member that can log in, to be stored with the policy. If all
 /// members lose their access later, the stored one stays, and the health check reports what it
 /// lacks. A consumer role that never had such a member gets no entry, and is not reported.
 ///

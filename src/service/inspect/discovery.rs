@@ -4,7 +4,7 @@ use chrono::{DateTime, Utc};
 use uuid::Uuid;
 
 use super::{
-    archives::{is_archive, other_owner_of_functions},
+    archives::{inbox_with_same_functions, is_archive},
     check_layout, consumer_access, defects, partitions,
     remembered::Remembered,
 };
@@ -182,7 +182,7 @@ fn remove_archives_and_copies(
     let mut removed = Vec::new();
     let mut reported = Vec::new();
     for table in tables.iter() {
-        let inbox = other_owner_of_functions(table, tables, remembered, now);
+        let inbox = inbox_with_same_functions(table, tables, remembered, now);
         if inbox.is_some() || (table.is_managed() && is_archive(table, remembered, now)) {
             removed.push(table.oid);
             // The record follows a rename, but consumers may continue to use the first name.

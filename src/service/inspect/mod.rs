@@ -15,7 +15,7 @@ mod subscribers;
 mod wider_indexes;
 
 pub(crate) use self::{
-    archives::{is_archive, other_owner_of_functions},
+    archives::{inbox_with_same_functions, is_archive},
     defects::{check_layout, trigger_and_rule_defects},
     discovery::{Candidates, Discovered, UnusableTable, discover},
     functions::{

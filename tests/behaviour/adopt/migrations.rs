@@ -1,15 +1,13 @@
 //! A migration that commits during an adoption or an undo either takes effect, or stops the
 //! command.
 
-use tokio::task::JoinHandle;
-
 use super::{
     undo::{UNDO, interrupt_undo},
     *,
 };
 use crate::support::{
     Output, eventually,
-    gate::{Gate, start_command},
+    gate::{Gate, start_command, start_statement},
     scenario::{commit, finish, message_id},
 };
 
@@ -26,6 +24,8 @@ async fn before_last_step() -> Scenario {
     let grant = "grant select, insert on inbox to orders";
     scenario.app.execute(grant).await;
     begin_adoption(&scenario).await;
+    let validate = "alter table inbox validate constraint inboxd_adopt";
+    scenario.app.execute(validate).await;
     scenario
 }
 
@@ -38,7 +38,7 @@ async fn run_beside(
     migration: &str,
 ) -> Output {
     let transaction = scenario.open_transaction(first_statement).await;
-    let command: JoinHandle<Output> = start_command(scenario, scenario.inboxd(command)).await;
+    let command = start_command(scenario, scenario.inboxd(command)).await;
     assert!(!command.is_finished(), "{:?}", command.await);
     finish(transaction, migration).await.unwrap();
     command.await.unwrap()
@@ -152,7 +152,7 @@ async fn an_undo_fails_and_loses_no_row_if_a_new_trigger_discards_the_moved_ones
         create trigger discard before insert on inbox for each row execute function discard()";
     let undo = gate.stop(scenario.inboxd(&UNDO)).await;
     // It queues behind the step that pins the inbox.
-    let trigger = crate::support::gate::start_statement(&scenario.app, discard).await;
+    let trigger = start_statement(&scenario.app, discard).await;
     gate.open().await;
     trigger.await.unwrap().unwrap();
 
@@ -182,7 +182,7 @@ async fn an_undo_does_not_fail_if_a_worker_updates_a_row_just_before_it_is_locke
     let undo = gate.stop(scenario.inboxd(&UNDO)).await;
     let id = message_id(1);
     let update = format!("update inbox set topic = 'done' where message_id = '{id}'");
-    commit(scenario.open_transaction(&update).await).await;
+    scenario.app.execute(&update).await;
     gate.open().await;
 
     undo.await.unwrap().success();

@@ -2,15 +2,13 @@
 
 use tokio::task::JoinHandle;
 
-use super::*;
+use super::{undo::UNDO, *};
 use crate::support::{
     Output,
     filter::without_guard,
     gate::Gate,
     scenario::{commit, insert_on_day},
 };
-
-const UNDO: [&str; 3] = ["adopt", "--inbox=inbox", "--undo"];
 
 /// An inbox on its second day, with message 1 in its first partition. It has few partitions,
 /// because an undo drops them one at a time.

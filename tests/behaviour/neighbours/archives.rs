@@ -1,6 +1,8 @@
 //! inboxd leaves a DBA's archives and copies of an inbox alone, although they have its partitions,
 //! its comments or its triggers. The unit tests in `inspect/discovery.rs` have further cases.
 
+use serde_json::Value;
+
 use crate::support::{
     scenario::{FIRST_PARTITION, GUARDED, Scenario, UUIDV7, attempt, insert_id, later_message_id},
     succeeded,
@@ -75,7 +77,7 @@ async fn assert_left_alone(scenario: &Scenario, table: &str) {
 
 #[tokio::test]
 async fn an_archive_keeps_its_day_and_no_command_gives_it_the_functions_of_the_inbox() {
-    for mode in MODES {
+    for (mode, refusal_of_undo) in [(GUARDED, "not an inbox"), (UUIDV7, "UUIDv7")] {
         let scenario = with_expired_day(mode).await;
         let create = create_like(mode, "inbox_archive", "including all");
         scenario.app.execute(&create).await;
@@ -83,7 +85,7 @@ async fn an_archive_keeps_its_day_and_no_command_gives_it_the_functions_of_the_i
 
         for (command, error) in [
             ("adopt --retention=365d --yes", "functions of public.inbox,"),
-            ("adopt --undo", "inbox_archive"),
+            ("adopt --undo", refusal_of_undo),
             ("init", "not an inbox"),
             ("repair", "not an inbox"),
         ] {
@@ -138,7 +140,9 @@ async fn an_archive_stays_one_after_its_inbox_is_dropped_unmanaged_or_undone() {
         let before = scenario.app.schema(&[]).await;
         for _ in 0..4 {
             scenario.skip_days(1);
-            scenario.inboxd(&["run"]).run().await;
+            let run = scenario.inboxd(&["run", "--json"]).run().await;
+            assert_eq!(run.steps(), [""; 0], "{mode}: {end}");
+            assert_eq!(run.json()["run"]["error"], Value::Null);
         }
         assert_eq!(scenario.app.schema(&[]).await, before, "{mode}: {end}");
         let problems = scenario.problems().await.concat();

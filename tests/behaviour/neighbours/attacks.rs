@@ -28,16 +28,18 @@ async fn the_remedy_for_a_function_without_a_search_path_keeps_inserts_working_a
         ),
     ] {
         let scenario = Scenario::empty().await;
-        // The consumer owns the schema that `"$user"` means, with two names from the function.
+        // The consumer owns the schema that `"$user"` means, with a name from the function.
         let roles = r#"alter role app set search_path = "$user", public;
             create role mallory login; create schema mallory authorization mallory;
-            create table mallory.topics (); create table mallory."exists" ()"#;
+            create table mallory."exists" ()"#;
         scenario.admin.execute(roles).await;
         let tables = format!(
             "create schema if not exists {schema};
              create table {schema}.topics as select 'test' as name;
-             create function known(topic text) returns boolean language plpgsql
+             create function is_topic(topic text) returns boolean language plpgsql
                  as 'begin return exists (select from topics where name = topic); end';
+             create function known(topic text) returns boolean language plpgsql
+                 as 'begin return is_topic(topic); end';
              create table inbox (message_id uuid primary key, topic text check (known(topic)));
              grant usage on schema {schema} to mallory;
              grant select on {schema}.topics to mallory; grant select, insert on inbox to mallory"

@@ -48,10 +48,9 @@ pub(crate) async fn write(session: &mut Session, statements: Vec<Sql>) -> Result
 
 /// Like [`Store::remembered`], but nothing is remembered while the control schema is missing.
 pub(crate) async fn remembered_if_present(session: &mut Session) -> Result<Remembered> {
-    match Store::open(session).await {
-        Ok(mut store) => store.remembered().await,
-        Err(error) if error.kind == ErrorKind::NotInitialized => Ok(Remembered::default()),
-        Err(error) => Err(error),
+    match Store::open_if_present(session).await? {
+        Some(mut store) => store.remembered().await,
+        None => Ok(Remembered::default()),
     }
 }
 
@@ -89,6 +88,15 @@ impl<'a> Store<'a> {
             role: Role::owner_or_login(&schema.owner),
             schema_owner: schema.owner.name,
         })
+    }
+
+    /// Like [`Self::open`], but `None` if the schema is missing, as before the first `init`.
+    pub(crate) async fn open_if_present(session: &'a mut Session) -> Result<Option<Self>> {
+        match Self::open(session).await {
+            Ok(store) => Ok(Some(store)),
+            Err(error) if error.kind == ErrorKind::NotInitialized => Ok(None),
+            Err(error) => Err(error),
+        }
     }
 
     /// Creates or completes the control schema, and shares it with the roles of these inboxes. A

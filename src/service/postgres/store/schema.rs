@@ -132,8 +132,8 @@ pub(super) async fn migrate(session: &mut Session, owner: &Owner) -> Result<()> 
         .map_err(|error| error.context("create the schema inboxd"))
 }
 
-/// Creates `inboxd.register_consumer`, unless it exists with the same body. The schema's version
-/// does not cover that body, so that an earlier one keeps no command from working.
+/// Creates `inboxd.register_consumer`, unless it exists with the same body. The schema's version is
+/// not raised for a new body, because every command would then fail until a run had migrated it.
 pub(super) fn install_register_function_sql() -> Sql {
     sql!(
         "do $body$ begin

@@ -68,7 +68,7 @@ const MAY_CONTAIN_AT: &[&str] = &["user", "password", "sslpassword", "applicatio
 
 const SYNTAX: &str = "the value must be a URL of the form \
     postgres://user:password@host:5432/database. Percent-encode special characters in the \
-    password, such as %2F for / and %40 for @, but not the @ before the host";
+    password, such as %2F for / and %40 for @, but not the : and the @ around it";
 
 pub(super) type Parameters = BTreeMap<String, String>;
 
@@ -158,6 +158,10 @@ fn parse_url(url: &str) -> Option<Vec<(String, String)>> {
         _ => ("", rest),
     };
     let (user, password) = credentials.split_once(':').unwrap_or((credentials, ""));
+    // A `:` that was encoded together with the password would make that a part of the user's name.
+    if user.to_ascii_uppercase().contains("%3A") {
+        return None;
+    }
     let (location, query) = rest.split_once('?').unwrap_or((rest, ""));
     let (hosts, database) = location.split_once('/').unwrap_or((location, ""));
     let (names, ports) = split_hosts(hosts);

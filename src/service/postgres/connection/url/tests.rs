@@ -73,6 +73,7 @@ proptest! {
             "postgres://app:{}@host:1/db?sslmode=disable",
             "postgres://app:{}%40host:5432/db",
             "postgres://app%3A{}%40host/db",
+            "postgres://app%3a{}@host/db",
             "postgres://app@host/db?password={}",
             "postgres://app@host/db?sslpassword={}",
             "postgres://app@host/db&password={}",

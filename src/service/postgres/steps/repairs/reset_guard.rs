@@ -44,7 +44,8 @@ pub(crate) async fn apply(session: &mut Session, inbox: &Inbox, reopen: Option<D
         };
     }
 
-    // A load that finds the special value leaves no mark of its own, so it needs a count.
+    // A load that finds `BYPASSED` in the sequence records nothing, so request a count before that
+    // value is lowered.
     let latest_day = guard.parent.objects.as_ref().and_then(|it| it.latest_day);
     let is_bypassed = latest_day == Some(BYPASSED.into());
     let mut statements = guard.save_sql();
