@@ -66,6 +66,11 @@ parent as materialized (
     where current_setting('inboxd.only_names', true) is distinct from 'on'
       and relkind = 'p' and not relispartition and relpersistence <> 't'
       and (objsubid > 0 or relname !~ '_filter$')  -- skips the parent of the filter tables
+    union
+    -- A former inbox still has inboxd's triggers, and no copy of it may take its functions.
+    select tgrelid from pg_trigger join pg_class on pg_class.oid = tgrelid
+    where current_setting('inboxd.only_names', true) is distinct from 'on'
+      and tgname = 'inboxd_update' and not relispartition and relpersistence <> 't'
   ))
 ),
 

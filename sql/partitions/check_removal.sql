@@ -31,9 +31,8 @@ begin
   select inhparent::regclass as parent, inhrelid::regclass as child into pending
   from tree where inhdetachpending;
   if found then
-    raise 'the detach of % is unfinished, and that table would be removed too', pending.child
-      using hint = format('To finish it, run `alter table %s detach partition %s finalize`.',
-        pending.parent, pending.child);
+    raise 'the detach of % is unfinished, and that table would be removed too. To finish it, run '
+      '`alter table % detach partition % finalize`', pending.child, pending.parent, pending.child;
   end if;
 end
 $body$

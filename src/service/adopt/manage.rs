@@ -41,7 +41,7 @@ pub(super) async fn plan(
     let mut is_inbox = false;
     if report.is_ready() && table.uses_our_objects() {
         let remembered = store::remembered_if_present(session).await?;
-        let tables = catalog::present_and_former_inboxes(session).await?;
+        let tables = catalog::tables(session, &[]).await?.tables;
         let other = inbox_with_same_functions(table, &tables, &remembered, server.now);
         report.add(other.map(refusals::explain_shared_functions));
         is_inbox = table.is_managed() && !is_archive(table, &remembered, server.now);

@@ -125,8 +125,9 @@ pub(crate) fn discover(
 
     let copies = remembered.inboxes.clone();
     let mut found = Discovered::default();
-    tables.retain(|table| is_known_or_trusted(table, &remembered, named));
+    tables.retain(|it| is_known(it, &remembered, named) || it.owner_may_use_control_schema);
     found.unusable_tables = remove_archives_and_copies(&mut tables, &remembered, named, now);
+    tables.retain(|it| is_known(it, &remembered, named) || it.is_managed());
     for table in tables {
         let name = table.name.clone();
         let mut stored = choose_policy(&table, &remembered);
@@ -161,13 +162,7 @@ pub(crate) fn discover(
     found
 }
 
-/// Whether the operator or an earlier run has named the table, or it is marked as an inbox by an
-/// owner who may write to the schema `inboxd`. [`discover`] ignores all other tables.
-fn is_known_or_trusted(table: &Parent, remembered: &Remembered, named: &[QualifiedName]) -> bool {
-    let is_trusted = table.is_managed() && table.owner_may_use_control_schema;
-    is_known(table, remembered, named) || is_trusted
-}
-
+/// Whether the operator or an earlier run has named the table.
 fn is_known(table: &Parent, remembered: &Remembered, named: &[QualifiedName]) -> bool {
     named.contains(&table.name) || remembered.copy_of_policy(&table.name).is_some()
 }
@@ -189,7 +184,7 @@ fn remove_archives_and_copies(
             let has_first_name = inbox
                 .and_then(|inbox| Some(inbox.name.sibling(&inbox.object_prefix()?.name)))
                 .is_some_and(|first_name| first_name == table.name);
-            if has_first_name || is_known(table, remembered, named) {
+            if (has_first_name && table.is_managed()) || is_known(table, remembered, named) {
                 reported.push(UnusableTable::new(table.name.clone(), Defect::NotManaged));
             }
         }
@@ -478,6 +473,7 @@ mod tests {
                 (24..=24, true, "inbox", "inbox"),
                 (18..=22, false, "inbox", "inbox"),
                 (23..=24, false, "other", "other, inbox NotManaged"),
+                (19..=24, true, "other", "other, inbox NotManaged"),
                 (18..=24, true, "other", "other, inbox NotManaged"),
             ] {
                 let mut facts = mode();
@@ -498,13 +494,24 @@ mod tests {
     }
 
     #[test]
+    fn a_day_with_a_wide_range_does_not_let_an_archive_replace_a_renamed_inbox() {
+        let mut facts = Facts::guarded().with(|facts| facts.table.name = name("renamed"));
+        facts.partition(18).bound = Some("FOR VALUES FROM ('2026-12-18') TO (MAXVALUE)".into());
+        let archive = copy_with_days(&mut facts, "archive", 18..=18);
+        let found = facts.discover_beside(vec![archive], &[]);
+        assert_eq!(summary(&found), "renamed");
+    }
+
+    #[test]
     fn a_table_with_only_past_days_is_an_inbox_if_it_has_its_name_or_its_newest_partition() {
         let become_archive = |facts: &mut Facts| {
             facts.table.name = name("other");
             facts.table.partition_relations.truncate(2);
         };
-        let rename_in_policy =
-            |facts: &mut Facts| edit_policy(facts, "public.inbox", "public.other");
+        let archive_from_dump = |facts: &mut Facts| {
+            become_archive(facts);
+            edit_policy(facts, "public.inbox", "public.other");
+        };
         for mode in [Facts::guarded, Facts::by_message_id] {
             cases! {
                 given facts = mode().with(|facts| facts.conditions.now = at(30, 12));
@@ -515,7 +522,8 @@ mod tests {
                 { facts.table.policy_comment = None; facts.drop_partition(24) } => "inbox";
                 become_archive(&mut facts) => "inbox NoTable";
                 { become_archive(&mut facts); facts.copy = None } => "";
-                { become_archive(&mut facts); rename_in_policy(&mut facts) } => "inbox NoTable";
+                archive_from_dump(&mut facts) => "inbox NoTable";
+                { archive_from_dump(&mut facts); facts.copy = None } => "";
                 {
                     facts.drop_partition(24);
                     facts.table.policy_comment = None;
@@ -530,7 +538,6 @@ mod tests {
 
             facts.table.name = name("other") => "other";
             facts.drop_partition(24) => "inbox";
-            { become_archive(&mut facts); rename_in_policy(&mut facts) } => "";
         }
     }
 

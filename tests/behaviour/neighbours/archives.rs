@@ -125,7 +125,7 @@ async fn an_archive_stays_one_after_its_inbox_is_dropped_unmanaged_or_undone() {
         (GUARDED, true, unmanage),
         (GUARDED, true, "inboxd adopt --undo --inbox inbox"),
         (UUIDV7, true, drop),
-        (UUIDV7, false, unmanage),
+        (UUIDV7, true, unmanage),
     ] {
         let scenario = with_expired_day(mode).await;
         if is_from_dump {
@@ -159,13 +159,40 @@ async fn an_archive_stays_one_after_its_inbox_is_dropped_unmanaged_or_undone() {
 }
 
 #[tokio::test]
+async fn a_whole_copy_does_not_take_the_functions_of_an_inbox_that_is_no_longer_managed() {
+    let scenario = Scenario::inbox_with(&["--ahead=1"]).await;
+    let dump = scenario
+        .app
+        .schema(&["--table=inbox", "--table=inbox_2027*"])
+        .await;
+    let dump = dump
+        .replace("public.inbox", "public.copy")
+        .replace("inbox_2027", "copy_2027");
+    scenario.app.psql(&dump).await.unwrap();
+    scenario.ok(&["unmanage", "--inbox=inbox"]).await;
+
+    scenario.skip_days(1);
+    let run = scenario.inboxd(&["run", "--json"]).run().await;
+    assert_eq!(run.steps(), [""; 0]);
+    assert_eq!(scenario.deliver(1).await, Ok(0));
+    scenario.ok(&["adopt", "--inbox=inbox", "--yes"]).await;
+}
+
+#[tokio::test]
 #[ignore = "slow"]
 async fn a_new_parent_with_the_name_and_the_recent_partitions_is_the_inbox() {
-    for mode in MODES {
+    for (mode, has_run_after_rename) in [(GUARDED, false), (UUIDV7, false), (GUARDED, true)] {
         let scenario = with_expired_day(mode).await;
         let create = create_like(mode, "inbox_new", "including all");
-        let swap = "alter table inbox rename to inbox_old; alter table inbox_new rename to inbox";
-        scenario.app.execute(&format!("{create}; {swap}")).await;
+        let rename = format!("{create}; alter table inbox rename to inbox_old");
+        scenario.app.execute(&rename).await;
+        if has_run_after_rename {
+            scenario.run().await;
+        }
+        scenario
+            .app
+            .execute("alter table inbox_new rename to inbox")
+            .await;
         move_days(&scenario, "03_0[2-9]$", "inbox_old", "inbox").await;
         assert_left_alone(&scenario, "inbox_old").await;
     }

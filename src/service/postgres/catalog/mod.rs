@@ -12,7 +12,5 @@ pub(crate) use self::{
         Connections, ServerState, connections, may_create_in, recent_wraparound, require_roles,
         restore_clients, server_state, today,
     },
-    tables::{
-        Unvalidated, find_table, present_and_former_inboxes, table, tables, unvalidated, version,
-    },
+    tables::{Unvalidated, find_table, table, tables, unvalidated, version},
 };

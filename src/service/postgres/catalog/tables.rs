@@ -8,7 +8,7 @@ use crate::service::{
     error::{Error, ErrorKind, Result},
     inbox::{Defect, Identifier, Parent, Publication, QualifiedName, Relation, RoleFacts},
     inspect::{Candidates, UnusableTable, has_other_day_function, publications_of},
-    postgres::{Role, Session, sql, sql_file},
+    postgres::{Session, sql, sql_file},
 };
 
 /// The combined result of `tables.sql`, `publications.sql`, `roles.sql` and `sequences.sql`.
@@ -38,7 +38,7 @@ enum Extent {
     OnlyNames,
 }
 
-/// Reads the tables with a "Managed by inboxd" comment, and the tables in `names`.
+/// Reads the tables with inboxd's comment or its triggers, and the tables in `names`.
 pub(crate) async fn tables(session: &mut Session, names: &[QualifiedName]) -> Result<Candidates> {
     let mut candidates = read_tables(session, names, Extent::All).await?;
     // The server returns a function's current body, but its comment as of the query's snapshot.
@@ -57,16 +57,6 @@ pub(crate) async fn tables(session: &mut Session, names: &[QualifiedName]) -> Re
         empty_tables::find(session, table).await?;
     }
     Ok(candidates)
-}
-
-/// Reads the tables that have inboxd's comment or its triggers. `inboxd unmanage` leaves the
-/// latter.
-pub(crate) async fn present_and_former_inboxes(session: &mut Session) -> Result<Vec<Parent>> {
-    let query = sql!(
-        "select array(select tgrelid::regclass from pg_trigger where tgname = 'inboxd_update')"
-    );
-    let names: Vec<QualifiedName> = session.fetch_value(&Role::Login, query).await?;
-    Ok(read_tables(session, &names, Extent::All).await?.tables)
 }
 
 /// Reads one table, without the facts about roles and sequences that only health checks need.
