@@ -205,6 +205,10 @@ async fn database_for(server: &Server, language: &str, snippet: &str) -> Databas
         let unmanage = inboxd(&database, &["unmanage", "--inbox=inbox"]);
         unmanage.clock(&server.clock).run().await.success();
     }
+    if snippet.contains("inbox_archive") {
+        let keep = "alter table inbox detach partition inboxd_partitions.inbox_2026_12_24";
+        database.execute(keep).await;
+    }
     if snippet.contains("set status") {
         database.execute("alter table inbox add status text").await;
     }
