@@ -129,17 +129,12 @@ async fn the_reference_is_what_the_program_says() {
     });
     let samples = samples.await;
     let document = serde_json::from_str(&read("/openapi.json").await.unwrap()).unwrap();
-    let configuration = format!(
-        "```toml\n{}```\n",
-        include_str!("../../../deploy/inboxd.toml")
-    );
     let parts = [
         (
             "<!-- commands -->",
             "Command | Description | Options",
             commands(&database).await,
         ),
-        ("<!-- configuration -->", "", configuration),
         (
             "<!-- endpoints -->",
             "Request | Description",
@@ -159,11 +154,7 @@ async fn the_reference_is_what_the_program_says() {
             let (before, rest) = page.split_once(start).expect(start);
             let (_, after) = rest.split_once("<!-- end -->").unwrap();
             let rule = "--- | ".repeat(columns.split('|').count());
-            let head = if columns.is_empty() {
-                String::new()
-            } else {
-                format!("| {columns} |\n| {}\n", rule.trim_end())
-            };
+            let head = format!("| {columns} |\n| {}\n", rule.trim_end());
             format!("{before}{start}\n\n{head}{part}\n<!-- end -->{after}")
         });
     if std::env::var_os("UPDATE").is_some() {
