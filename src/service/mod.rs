@@ -8,6 +8,7 @@ mod commands;
 mod config;
 mod duration;
 mod error;
+mod file;
 #[cfg(test)]
 mod fixtures;
 mod format;

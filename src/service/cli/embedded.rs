@@ -3,7 +3,7 @@
 
 use std::{
     fs::{self, File, OpenOptions},
-    io,
+    io::{self, Read, Seek, SeekFrom},
     os::unix::{
         fs::{OpenOptionsExt, PermissionsExt, fchown},
         net::UnixStream,
@@ -34,8 +34,9 @@ const USUAL_PLACES: [&str; 6] = [
 const PORT: u16 = 5432;
 const SOCKET: &str = ".s.PGSQL.5432";
 
-/// The number of lines of the server's log that an error quotes.
+/// An error quotes at most this much of the server's log.
 const QUOTED_LOG_LINES: usize = 5;
+const QUOTED_LOG_BYTES: i64 = 16 * 1024;
 
 /// A running private PostgreSQL server. Call [`Embedded::stop`] to shut it down.
 pub(super) struct Embedded {
@@ -181,9 +182,13 @@ impl Embedded {
 
     /// The last lines of the server's log. Empty if there is no log.
     fn end_of_log(&self) -> String {
-        let log = open_no_follow(File::options().read(true), &self.folder.join("log"))
-            .and_then(io::read_to_string)
-            .unwrap_or_default();
+        let mut end = Vec::new();
+        if let Ok(mut log) = open_no_follow(File::options().read(true), &self.folder.join("log")) {
+            // This fails for a shorter log, which is then read from its start.
+            let _ = log.seek(SeekFrom::End(-QUOTED_LOG_BYTES));
+            let _ = log.read_to_end(&mut end);
+        }
+        let log = String::from_utf8_lossy(&end);
         let lines: Vec<&str> = log.lines().collect();
         lines[lines.len().saturating_sub(QUOTED_LOG_LINES)..].join("\n")
     }

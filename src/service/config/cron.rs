@@ -79,6 +79,12 @@ impl TryFrom<String> for Cron {
                  minutes)"
             )
         };
+        // The schedule would end with its last year.
+        if text.split_whitespace().count() > FIELDS_WITHOUT_SECONDS + 1 {
+            return Err(invalid(
+                "has more than six fields, but a year is not supported",
+            ));
+        }
         let cron = parser
             .parse(&with_seconds(&text))
             .map_err(|_| invalid("is not a valid cron pattern"))?;
@@ -124,16 +130,7 @@ fn with_seconds(pattern: &str) -> String {
 fn restricts_both_day_fields(pattern: &str) -> bool {
     let pattern = with_seconds(pattern);
     let fields: Vec<&str> = pattern.split_whitespace().collect();
-    let [
-        _second,
-        _minute,
-        _hour,
-        day_of_month,
-        _month,
-        day_of_week,
-        ..,
-    ] = fields[..]
-    else {
+    let [_second, _minute, _hour, day_of_month, _month, day_of_week] = fields[..] else {
         return false;
     };
     !day_of_month.starts_with(['*', '?']) && !day_of_week.starts_with(['*', '?'])

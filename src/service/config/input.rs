@@ -8,7 +8,9 @@ use anyhow::{Context as _, Result, anyhow};
 use serde::de::DeserializeOwned;
 use serde_json::{Map, Value};
 
-/// The environment variables that are not empty.
+use crate::service::file;
+
+/// The environment variables that are not empty, and all those of libpq.
 pub(crate) type Variables = BTreeMap<String, String>;
 
 /// A setting whose value cannot be parsed.
@@ -57,7 +59,7 @@ fn find_or_create_section<'a>(
 
 /// Reads the configuration file. The paths in it are relative to its directory.
 fn read_toml(path: &Path) -> Result<Map<String, Value>> {
-    let mut tree = parse_toml(&std::fs::read_to_string(path)?)?;
+    let mut tree = parse_toml(&file::read_text(path)?)?;
     // Symbolic links are not resolved, because Kubernetes replaces the target of a mounted file.
     if let Some(directory) = path.parent() {
         resolve_paths(&mut tree, directory)?;

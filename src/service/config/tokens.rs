@@ -1,7 +1,6 @@
 //! The section `[http]`: the address to listen on, and the files or variables that hold the tokens.
 
 use std::{
-    fs,
     net::{Ipv4Addr, SocketAddr},
     path::PathBuf,
 };
@@ -11,7 +10,7 @@ use secrecy::{ExposeSecret, SecretString};
 use serde::{Deserialize, Deserializer, de::Error};
 
 use super::Variables;
-use crate::service::parse;
+use crate::service::{file, parse};
 
 const DEFAULT_PORT: u16 = 8087;
 const MIN_TOKEN_CHARACTERS: usize = 16;
@@ -87,9 +86,7 @@ impl Token {
     pub(crate) fn secret(&self) -> Result<SecretString> {
         let text = match &self.secret {
             Secret::Fixed(secret) => secret.expose_secret(),
-            Secret::File(path) => {
-                &fs::read_to_string(path).context("cannot read the token's file")?
-            }
+            Secret::File(path) => &file::read_text(path).context("cannot read the token's file")?,
         };
         let text = text.trim();
         ensure!(

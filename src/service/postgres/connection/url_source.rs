@@ -3,13 +3,15 @@
 
 use std::{
     collections::BTreeMap,
-    fs,
     path::PathBuf,
     sync::{Arc, Mutex, MutexGuard, PoisonError},
 };
 
 use super::ConnectionString;
-use crate::service::error::{Error, ErrorKind, Result};
+use crate::service::{
+    error::{Error, ErrorKind, Result},
+    file,
+};
 
 pub(crate) enum UrlSource {
     Fixed(Arc<ConnectionString>),
@@ -86,7 +88,7 @@ impl UrlFile {
     }
 
     fn parse_file(&self) -> Result<ConnectionString, String> {
-        let text = fs::read_to_string(&self.path)
+        let text = file::read_text(&self.path)
             .map_err(|error| format!("cannot read the file: {error}"))?;
         let text = text.trim();
         if text.is_empty() {
