@@ -1,5 +1,11 @@
 //! TLS, with certificates from OpenSSL.
 
+mod like_psql;
+
+use std::{io::Read, net::TcpListener, path::Path, sync::Arc};
+
+use rustls::pki_types::{CertificateDer, PrivateKeyDer, pem::PemObject};
+
 use crate::support::{Database, Server, eventually, inboxd, succeeded};
 
 /// Creates two authorities, `right` and `wrong`, and the flags for the server's certificate.
@@ -65,26 +71,12 @@ async fn the_error_for_a_certificate_that_only_psql_accepts_says_which_one_is_ne
 }
 
 #[tokio::test]
-async fn the_log_says_once_that_a_version_1_certificate_has_led_to_a_connection_without_tls() {
-    let server = server_with(&format!("openssl req -x509 $key $server {VERSION_1}"));
-    let preferred = database_at(&server, "localhost", "");
-    let log = inboxd(&preferred, &["init"]).run().await.success().stderr;
-    assert_eq!(log.matches("without TLS").count(), 1, "{log}");
-    assert!(log.contains("version 3"), "{log}");
-
-    let required = database_at(&server, "localhost", "sslmode=require");
-    inboxd(&required, &["run"])
-        .run()
-        .await
-        .fails(1, "version 3");
-}
-
-#[tokio::test]
 async fn a_fault_in_a_file_of_the_client_is_not_blamed_on_the_server() {
     let server = server_with(&format!(
         "openssl req -x509 $key -subj /CN=old -keyout old.key -out old {VERSION_1}
          openssl req -x509 $key -subj /CN=alien -keyout alien.key -out alien $leaf
          sed 3d right >damaged
+         (cat right; head -c 1M /dev/zero) >large
          openssl req -x509 $key $server $signed $leaf $host"
     ));
     let folder = server.folder.display();
@@ -99,6 +91,8 @@ async fn a_fault_in_a_file_of_the_client_is_not_blamed_on_the_server() {
         ("sslcert=@/missing&sslkey=@/old.key", "given in sslcert"),
         ("sslcert=@/old&sslkey=@/missing", "given in sslkey"),
         ("sslmode=verify-full&sslrootcert=@/damaged", unusable),
+        ("sslrootcert=@/large", "limit of 1 MiB"),
+        ("sslcert=@/large", "limit of 1 MiB"),
         ("sslmode=require&sslcert=@/old&sslkey=@/old.key", unusable),
         (
             "sslmode=require&sslcert=@/alien&sslkey=@/alien.key",
@@ -124,43 +118,64 @@ async fn a_fault_in_a_file_of_the_client_is_not_blamed_on_the_server() {
 }
 
 #[tokio::test]
-async fn each_tls_mode_accepts_and_refuses_what_psql_does() {
-    let server = server_with("openssl req -x509 $key $server $signed $leaf $host");
-    let at = |host: &str, query: &str| database_at(&server, host, query);
-    inboxd(&at("localhost", "sslmode=require"), &["init"])
-        .run()
-        .await
-        .success();
-
-    for root in ["right", "wrong"] {
-        let file = server.folder.join(root);
-        for host in ["localhost", "127.0.0.1"] {
-            for mode in [
-                "disable",
-                "allow",
-                "prefer",
-                "require",
-                "verify-ca",
-                "verify-full",
-            ] {
-                let database = at(
-                    host,
-                    &format!("sslmode={mode}&sslrootcert={}", file.display()),
-                );
-                let ours = inboxd(&database, &["plan"]).run().await;
-                assert_eq!(
-                    ours.code == Some(0),
-                    database.psql("").await.is_ok(),
-                    "{}: {ours:?}",
-                    database.url
-                );
-            }
-            let system =
-                inboxd(&at(host, "sslrootcert=system"), &["plan"]).env("SSL_CERT_FILE", &file);
-            assert_eq!(
-                system.run().await.code == Some(0),
-                (root, host) == ("right", "localhost")
-            );
-        }
+async fn sslrootcert_system_trusts_the_roots_of_the_system_and_checks_the_host() {
+    let server = server_with(
+        "mkdir roots; cp right roots; openssl req -x509 $key $server $signed $leaf $host",
+    );
+    for (host, variable, path, code) in [
+        ("localhost", "SSL_CERT_FILE", "right", 0),
+        ("localhost", "SSL_CERT_DIR", "roots", 0),
+        ("localhost", "SSL_CERT_FILE", "wrong", 1),
+        ("127.0.0.1", "SSL_CERT_FILE", "right", 1),
+    ] {
+        let database = database_at(&server, host, "sslrootcert=system");
+        let init = inboxd(&database, &["init"]).env(variable, server.folder.join(path));
+        let output = init.run().await;
+        assert_eq!(output.code, Some(code), "{host} {path}: {output:?}");
     }
+}
+
+/// Returns the first bytes that a client sends over TLS, with the certificate in this folder.
+#[expect(deprecated, reason = "Cargo.toml says why ring stays")]
+fn receive_over_tls(listener: &TcpListener, folder: &Path) -> [u8; 10] {
+    let certificate = CertificateDer::from_pem_file(folder.join("hook")).unwrap();
+    let key = PrivateKeyDer::from_pem_file(folder.join("hook.key")).unwrap();
+    let provider = rustls::crypto::ring::default_provider();
+    let config = rustls::ServerConfig::builder_with_provider(provider.into())
+        .with_safe_default_protocol_versions()
+        .unwrap()
+        .with_no_client_auth()
+        .with_single_cert(vec![certificate], key);
+    let connection = rustls::ServerConnection::new(Arc::new(config.unwrap())).unwrap();
+    let mut stream = rustls::StreamOwned::new(connection, listener.accept().unwrap().0);
+    let mut start = [0; 10];
+    stream.read_exact(&mut start).unwrap();
+    start
+}
+
+#[tokio::test]
+async fn an_https_webhook_has_the_roots_of_the_system_while_the_database_has_its_own() {
+    let server = server_with(
+        "openssl req -x509 $key -subj /CN=hook -keyout hook.key -out hook $leaf $host \
+            -CA wrong -CAkey wrong.key
+         openssl req -x509 $key $server $signed $leaf $host",
+    );
+    let folder = server.folder.clone();
+    let query = format!("sslmode=verify-full&sslrootcert={}/right", folder.display());
+    let database = database_at(&server, "localhost", &query);
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let port = listener.local_addr().unwrap().port();
+    let config = format!("webhook.url = 'https://localhost:{port}/hook'");
+
+    let program = inboxd(&database, &["serve", "--init"]).config(&config);
+    let service = program.env("SSL_CERT_FILE", folder.join("wrong")).start();
+    service.wait_for_status("healthy").await;
+    let receiver = std::thread::spawn(move || receive_over_tls(&listener, &folder));
+    eventually("a post", async || receiver.is_finished().then_some(())).await;
+    assert_eq!(&receiver.join().unwrap(), b"POST /hook");
+
+    // Without the variables, the roots are found in their usual place.
+    let plan = inboxd(&database, &["plan"]).config(&config);
+    let plan = plan.env("SSL_CERT_FILE", "").env("SSL_CERT_DIR", "");
+    assert_eq!(plan.run().await.success().stderr, "");
 }

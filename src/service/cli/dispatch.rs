@@ -16,7 +16,7 @@ use crate::service::{
     config::{Config, URL_VARIABLE, Variables},
     error::{Error, ErrorKind},
     format,
-    postgres::{Audit, Database},
+    postgres::{Audit, Database, environment},
     run::Context,
     server::{self, InitMode, LocalAccess},
 };
@@ -190,17 +190,12 @@ fn load_config_and_start_log(arguments: &Arguments) -> Result<Config> {
     Ok(config)
 }
 
-/// The environment variables, without empty ones: Compose and Helm pass those for no value.
+/// The environment variables, without empty ones: Compose and Helm pass those for no value. Those
+/// of libpq stay, because it has its own rules for an empty value.
 fn environment_variables() -> Variables {
-    std::env::vars_os()
-        .filter(|(_, value)| !value.is_empty())
-        .map(|(name, value)| {
-            (
-                name.to_string_lossy().into(),
-                value.to_string_lossy().into(),
-            )
-        })
-        .collect()
+    let mut variables = environment::variables();
+    variables.retain(|name, value| !value.is_empty() || name.starts_with("PG"));
+    variables
 }
 
 /// Builds a context for each configured database. Fails if there is none.

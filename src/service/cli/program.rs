@@ -11,7 +11,10 @@ use super::{
     print::{print_json_error, print_note},
     printed_commands, signals, usage_tips,
 };
-use crate::service::{config::redact, postgres::wait_for_connections_to_end};
+use crate::service::{
+    config::redact,
+    postgres::{environment, wait_for_connections_to_end},
+};
 
 /// Runs the program with the arguments of this process.
 #[must_use]
@@ -28,6 +31,7 @@ pub fn main() -> ExitCode {
 }
 
 fn execute(arguments: &Arguments) -> Result<u8> {
+    environment::hide_variables().context("could not execute the program a second time")?;
     let runtime =
         tokio::runtime::Runtime::new().context("could not start the asynchronous runtime")?;
     let result = runtime.block_on(async {

@@ -29,7 +29,7 @@ pub(crate) use self::{
     catalog::blockers::WaitsFor,
     connection::{
         ConnectionString, Database, Heartbeat, Session, SlotLength, UrlSource, WaitLog,
-        wait_for_connections_to_end,
+        environment, wait_for_connections_to_end,
     },
     role::Role,
     script::{Part, Script},

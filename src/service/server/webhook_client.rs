@@ -5,9 +5,10 @@
 
 use std::{error::Error, io, time::Duration};
 
+use anyhow::ensure;
 use backon::{ExponentialBuilder, Retryable};
 use chrono::{DateTime, Utc};
-use reqwest::{StatusCode, header::RETRY_AFTER, redirect};
+use reqwest::{Certificate, StatusCode, Url, header::RETRY_AFTER, redirect};
 use rustls::CertificateError;
 use secrecy::{ExposeSecret, SecretString};
 use serde_json::Value;
@@ -15,6 +16,7 @@ use sha2::{Digest, Sha256};
 use tokio::{sync::watch, time::Instant};
 
 use crate::clock;
+use crate::service::postgres::environment::system_roots;
 
 const USER_AGENT: &str = concat!("inboxd/", env!("CARGO_PKG_VERSION"));
 const POST_TIMEOUT: Duration = Duration::from_secs(10);
@@ -58,11 +60,20 @@ pub(super) enum Failure {
 }
 
 impl WebhookClient {
-    pub(super) fn new(url: SecretString) -> reqwest::Result<Self> {
+    pub(super) fn new(url: SecretString) -> anyhow::Result<Self> {
+        let roots = system_roots();
+        ensure!(
+            !roots.is_empty() || Url::parse(url.expose_secret())?.scheme() == "http",
+            "an https:// webhook needs the system's root certificates, and there are none: \
+             install the package ca-certificates, or set SSL_CERT_FILE"
+        );
+        let roots = roots.iter().flat_map(|root| Certificate::from_der(root));
+
         // Ignore the error: it only means that a TLS crypto provider is already installed.
         #[expect(deprecated, reason = "Cargo.toml says why ring stays")]
         let _ = rustls::crypto::ring::default_provider().install_default();
         let client = reqwest::Client::builder()
+            .tls_certs_only(roots)
             .user_agent(USER_AGENT)
             .timeout(POST_TIMEOUT)
             .redirect(redirect::Policy::custom(follow_if_body_is_kept))

@@ -152,7 +152,8 @@ impl Database {
         let endpoint = Endpoint {
             url: Arc::clone(&self.url),
             host: host.clone(),
-            options: url.options(host)?,
+            tls: (!host.is_socket() && !url.tls.is_disabled()).then(|| url.tls.clone()),
+            options: url.options_without_tls(host)?,
         };
         let mut session = Session::open(endpoint, self.heartbeat.clone()).await?;
         session.wait_log = self.wait_log.clone();

@@ -4,11 +4,13 @@ use std::sync::Arc;
 
 use sqlx::postgres::PgConnectOptions;
 
-use super::{UrlSource, url::Host};
+use super::{UrlSource, tls_settings::TlsSettings, url::Host};
 
 pub(super) struct Endpoint {
     pub(super) url: Arc<UrlSource>,
     pub(super) host: Host,
+    /// `None` without TLS. As in libpq, a Unix socket never has it.
+    pub(super) tls: Option<TlsSettings>,
     /// The options with which the session has connected.
     pub(super) options: PgConnectOptions,
 }
@@ -18,11 +20,13 @@ impl Endpoint {
     pub(super) fn current_options(&self) -> PgConnectOptions {
         // Another user could neither see nor cancel the session's statement.
         if let Ok(url) = self.url.read()
-            && let Ok(current) = url.options(&self.host)
+            && let Ok(current) = url.options_without_tls(&self.host)
             && current.get_username() == self.options.get_username()
         {
-            // Keep the mode that worked: the session may have fallen back to no TLS.
-            return current.ssl_mode(self.options.get_ssl_mode());
+            return match &self.tls {
+                Some(tls) => tls.apply(current).unwrap_or_else(|_| self.options.clone()),
+                None => current,
+            };
         }
         self.options.clone()
     }

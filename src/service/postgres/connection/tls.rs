@@ -1,84 +1,78 @@
 //! Connects with or without TLS, as `sslmode` says. rustls refuses some certificates that libpq
 //! accepts, so a failed handshake is always explained.
 
-use std::{
-    collections::BTreeSet,
-    fs, io,
-    sync::{Mutex, PoisonError},
-};
+use std::io;
 
 use rustls::AlertDescription::{HandshakeFailure, ProtocolVersion};
-use sqlx::postgres::{PgConnectOptions, PgSslMode};
+use sqlx::postgres::PgSslMode;
 
 use super::{endpoint::Endpoint, link::Link};
 use crate::service::error::{Error, ErrorKind, Result};
 
 const REQUIRED_CERTIFICATE: &str = "The server needs an X.509 version 3 certificate. To be \
-    verified, it must be within its validity period, be signed by a trusted root (a PEM file in \
-    sslrootcert), and not be a CA certificate itself (basicConstraints=CA:FALSE). With \
-    sslmode=verify-full, its subjectAltName must also contain the host";
+    verified, it must be within its validity period, be signed by a trusted root (in sslrootcert, \
+    or else in ~/.postgresql/root.crt), and not be a CA certificate itself \
+    (basicConstraints=CA:FALSE). With sslmode=verify-full, its subjectAltName must also contain \
+    the host";
 
-const REQUIRED_CLIENT_CERTIFICATE: &str = "If you have set sslcert, the certificate must be \
-    within its validity period, and be signed by a root that the server trusts (ssl_ca_file)";
+const REQUIRED_CLIENT_CERTIFICATE: &str = "A client certificate (sslcert, or else \
+    ~/.postgresql/postgresql.crt) must be within its validity period, and be signed by a root that \
+    the server trusts (ssl_ca_file)";
 
-const REQUIRED_FILES: &str = "Check the PEM files that you have set: sslrootcert must contain \
-    undamaged certificates, and sslcert an X.509 version 3 certificate that matches sslkey";
+const REQUIRED_FILES: &str = "Check the PEM files: sslcert, or else \
+    ~/.postgresql/postgresql.crt, must contain an X.509 version 3 certificate that matches its key";
 
 const REQUIRED_ALGORITHMS: &str = "The server needs TLS 1.2 or later, and a certificate whose key \
     is RSA, Ed25519, or ECDSA with the curve P-256 or P-384";
 
-/// Connects as libpq does. If TLS is only preferred and fails, it is turned off for `endpoint`.
+const HOW_TO_DO_WITHOUT: &str =
+    "The server offers TLS, so inboxd connects without it only with sslmode=disable";
+
+/// sqlx has no variant for this error, only the text.
+const NO_TLS: &str = "server does not support TLS";
+
+/// Connects, and leaves in `endpoint` how it has done so. Optional TLS is left out only if the
+/// server has none, or rejects the login with it. libpq also leaves it out after a failed
+/// handshake, but it might have completed one that fails here.
 pub(super) async fn connect(endpoint: &mut Endpoint) -> Result<Link> {
+    let plain = endpoint.options.clone();
+    let Some(tls) = &endpoint.tls else {
+        return Ok(Link::open(&plain).await?);
+    };
+
+    let mut file_error = None;
+    endpoint.options = tls.apply(plain.clone()).unwrap_or_else(|error| {
+        // The files do not matter if the server has no TLS. Without roots, the attempt ends as
+        // soon as the server has said whether it has.
+        file_error = Some(error);
+        plain.clone().ssl_mode(PgSslMode::VerifyCa)
+    });
     let error = match Link::open(&endpoint.options).await {
         Ok(link) => return Ok(link),
         Err(error) => error,
     };
-    if let Some(error) = explain_unreadable_file(&error, endpoint) {
-        return Err(error);
-    }
 
+    let has_no_tls = matches!(&error, sqlx::Error::Tls(cause) if cause.to_string() == NO_TLS);
     let mut error = explain(error);
-    let options = &mut endpoint.options;
-    let prefers_tls = matches!(options.get_ssl_mode(), PgSslMode::Prefer);
-    let has_tls_failed = error.kind == ErrorKind::TlsFailed;
-    // pg_hba.conf can reject a connection because it has TLS.
-    if !prefers_tls || !(has_tls_failed || error.is_unauthorized()) {
+    if !has_no_tls && error.kind == ErrorKind::TlsFailed {
+        error = file_error.unwrap_or(error);
+        error.detail = tls.is_optional().then(|| HOW_TO_DO_WITHOUT.into());
+    }
+    if !tls.is_optional() || !(has_no_tls || error.is_unauthorized()) {
         return Err(error);
     }
 
-    *options = options.clone().ssl_mode(PgSslMode::Disable);
-    match Link::open(options).await.map_err(Error::from) {
-        Ok(link) => {
-            if has_tls_failed {
-                warn_once_of_plain_text(options, &error);
-            }
-            Ok(link)
-        }
+    endpoint.tls = None;
+    endpoint.options = plain;
+    match Link::open(&endpoint.options).await.map_err(Error::from) {
         // These errors can mean that the server or a pooler insists on TLS, so the first one leads.
-        Err(second) if second.is_unauthorized() || second.kind == ErrorKind::Database => {
-            if has_tls_failed {
-                error.detail = Some(format!("The attempt without TLS failed too: {second}"));
-            }
+        Err(second)
+            if !has_no_tls && (second.is_unauthorized() || second.kind == ErrorKind::Database) =>
+        {
             Err(error)
         }
-        Err(second) => Err(second),
+        result => result,
     }
-}
-
-/// Recognises a certificate or a key that cannot be read, which sqlx reports as a network error.
-fn explain_unreadable_file(error: &sqlx::Error, endpoint: &Endpoint) -> Option<Error> {
-    let sqlx::Error::Io(cause) = error else {
-        return None;
-    };
-    if matches!(endpoint.options.get_ssl_mode(), PgSslMode::Disable) {
-        return None;
-    }
-    let files = endpoint.url.last_read()?.tls_files();
-    let (parameter, _) = files
-        .iter()
-        .find(|(_, file)| fs::read(file).is_err_and(|error| error.kind() == cause.kind()))?;
-    let message = format!("cannot read the file given in {parameter}: {cause}");
-    Some(Error::new(ErrorKind::TlsFailed, message))
 }
 
 /// Converts the error of an attempt to connect, and recognises a failure of TLS.
@@ -104,16 +98,5 @@ fn explain(error: sqlx::Error) -> Error {
         }
         Some(rustls::Error::AlertReceived(_)) => failure.with_hint(REQUIRED_CLIENT_CERTIFICATE),
         _ => failure,
-    }
-}
-
-/// Logs one warning for each server, because a process connects to it again and again.
-fn warn_once_of_plain_text(options: &PgConnectOptions, error: &Error) {
-    static SERVERS: Mutex<BTreeSet<String>> = Mutex::new(BTreeSet::new());
-
-    let server = format!("{}:{}", options.get_host(), options.get_port());
-    let mut servers = SERVERS.lock().unwrap_or_else(PoisonError::into_inner);
-    if servers.insert(server.clone()) {
-        tracing::warn!("connected to {server} without TLS, which sslmode=prefer allows. {error}");
     }
 }

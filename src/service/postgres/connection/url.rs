@@ -16,6 +16,7 @@ use sqlx::{
 };
 
 use self::parameters::Parameters;
+use super::tls_settings::TlsSettings;
 
 const DEFAULT_PORT: u16 = 5432;
 const DEFAULT_CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
@@ -26,10 +27,8 @@ pub(crate) struct ConnectionString {
     pub(crate) hosts: Vec<Host>,
     pub(crate) requires_writes: bool,
     pub(crate) connect_timeout: Duration,
+    pub(super) tls: TlsSettings,
     password: Option<SecretString>,
-    ssl_mode: PgSslMode,
-    /// The CA file for TLS. `None` means that the system's certificates are used.
-    root_certificate: Option<PathBuf>,
     passed_to_sqlx: Parameters,
 }
 
@@ -47,16 +46,13 @@ impl ConnectionString {
         variable: impl Fn(&str) -> Option<String>,
     ) -> Result<Self, String> {
         let parameters = parameters::read(text, &variable)?;
-        let get = |key| parameters.get(key).map(String::as_str);
-        let (ssl_mode, root_certificate) =
-            choose_tls(get("sslmode"), get("sslrootcert"), variable("HOME"))?;
+        let get = |key: &str| parameters.get(key).map(String::as_str);
         Ok(Self {
             hosts: parse_hosts(get("host"), get("port"))?,
             requires_writes: get("target_session_attrs").is_some_and(|value| value != "any"),
             connect_timeout: parse_connect_timeout(get("connect_timeout"))?,
+            tls: TlsSettings::parse(get)?,
             password: get("password").map(SecretString::from),
-            ssl_mode,
-            root_certificate,
             passed_to_sqlx: parameters
                 .into_iter()
                 .filter(|(key, _)| parameters::is_passed_to_sqlx(key))
@@ -65,23 +61,15 @@ impl ConnectionString {
     }
 
     /// Builds the options for one connection. Rereads the password file, which may be rotated.
-    pub(crate) fn options(&self, host: &Host) -> sqlx::Result<PgConnectOptions> {
+    pub(super) fn options_without_tls(&self, host: &Host) -> sqlx::Result<PgConnectOptions> {
         let url = self.url_for_sqlx(host)?;
-        let mut options = PgConnectOptions::from_url(&url)?.ssl_mode(self.ssl_mode);
+        let mut options = PgConnectOptions::from_url(&url)?.ssl_mode(PgSslMode::Disable);
         if host.is_socket() {
-            // libpq ignores `sslmode` on a Unix socket.
-            options = options
-                .socket(host.name_or_default_socket())
-                .ssl_mode(PgSslMode::Disable);
+            options = options.socket(host.name_or_default_socket());
         }
         if let Some(password) = &self.password {
             options = options.password(password.expose_secret());
         }
-        options = match &self.root_certificate {
-            Some(file) => options.ssl_root_cert(file),
-            // The empty list overrides `PGSSLROOTCERT`, which sqlx would take for a file name.
-            None => options.ssl_root_cert_from_pem(Vec::new()),
-        };
         // pgbouncer refuses `extra_float_digits`.
         Ok(options.extra_float_digits(None).disable_statement_logging())
     }
@@ -106,18 +94,6 @@ impl ConnectionString {
         Ok(url)
     }
 
-    /// The files for TLS, each with the name of its parameter.
-    pub(super) fn tls_files(&self) -> Vec<(&'static str, PathBuf)> {
-        let mut files = Vec::new();
-        for parameter in ["sslcert", "sslkey"] {
-            let file = self.passed_to_sqlx.get(parameter);
-            files.extend(file.map(|file| (parameter, file.into())));
-        }
-        let root = self.root_certificate.clone();
-        files.extend(root.map(|file| ("sslrootcert", file)));
-        files
-    }
-
     /// The hosts with their ports, as in `db1:5432, db2:5432`.
     pub(crate) fn server(&self) -> String {
         let hosts: Vec<String> = self.hosts.iter().map(Host::to_string).collect();
@@ -133,8 +109,8 @@ impl ConnectionString {
 }
 
 impl Host {
-    fn is_socket(&self) -> bool {
-        self.name.starts_with('/') || self.name.is_empty()
+    pub(super) fn is_socket(&self) -> bool {
+        parameters::is_socket(&self.name)
     }
 
     /// The host's name. Without one, Debian's socket directory if it has the socket, or else
@@ -192,47 +168,6 @@ fn parse_connect_timeout(seconds: Option<&str>) -> Result<Duration, String> {
         Some(Ok(seconds)) => Ok(Duration::from_secs(seconds).min(MAX_CONNECT_TIMEOUT)),
         Some(Err(_)) => Err("connect_timeout must be a number of seconds".into()),
     }
-}
-
-/// Chooses the TLS mode and the root certificate by the rules of libpq.
-fn choose_tls(
-    mode: Option<&str>,
-    root: Option<&str>,
-    home: Option<String>,
-) -> Result<(PgSslMode, Option<PathBuf>), String> {
-    if root == Some("system") {
-        return match mode {
-            None | Some("verify-full") => Ok((PgSslMode::VerifyFull, None)),
-            Some(_) => Err("sslrootcert=system requires sslmode=verify-full".into()),
-        };
-    }
-
-    let root = match root {
-        Some(file) => Some(PathBuf::from(file)),
-        None => home
-            .map(|home| PathBuf::from(home).join(".postgresql/root.crt"))
-            .filter(|file| file.exists()),
-    };
-    let mode = match (mode.unwrap_or("prefer"), &root) {
-        ("disable", _) => PgSslMode::Disable,
-        ("allow" | "prefer", _) => PgSslMode::Prefer,
-        ("require", None) => PgSslMode::Require,
-        ("require" | "verify-ca" | "verify-full", Some(file)) if !file.exists() => {
-            return Err("the root certificate file given in sslrootcert does not exist".into());
-        }
-        // As in libpq, `require` verifies the server if there is a root certificate.
-        ("require" | "verify-ca", Some(_)) => PgSslMode::VerifyCa,
-        ("verify-ca", None) => {
-            return Err("sslmode=verify-ca requires a root certificate: set sslrootcert".into());
-        }
-        ("verify-full", _) => PgSslMode::VerifyFull,
-        _ => {
-            return Err(
-                "sslmode must be disable, allow, prefer, require, verify-ca or verify-full".into(),
-            );
-        }
-    };
-    Ok((mode, root))
 }
 
 impl fmt::Display for Host {

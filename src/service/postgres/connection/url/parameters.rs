@@ -6,14 +6,19 @@ use std::{collections::BTreeMap, net::Ipv6Addr};
 
 use percent_encoding::percent_decode_str;
 
-/// The environment variable for each parameter. sqlx reads the remaining `PG…` variables itself.
-const VARIABLES: [(&str, &str); 15] = [
+/// The environment variable for each parameter. sqlx reads `PGPASSFILE` itself. libpq's other
+/// variables have no effect on inboxd, or only with a parameter that it refuses.
+const VARIABLES: [(&str, &str); 25] = [
     ("host", "PGHOST"),
     ("hostaddr", "PGHOSTADDR"),
     ("port", "PGPORT"),
     ("dbname", "PGDATABASE"),
     ("user", "PGUSER"),
+    ("password", "PGPASSWORD"),
+    ("options", "PGOPTIONS"),
     ("sslmode", "PGSSLMODE"),
+    ("sslcert", "PGSSLCERT"),
+    ("sslkey", "PGSSLKEY"),
     ("sslrootcert", "PGSSLROOTCERT"),
     ("connect_timeout", "PGCONNECT_TIMEOUT"),
     ("target_session_attrs", "PGTARGETSESSIONATTRS"),
@@ -23,20 +28,28 @@ const VARIABLES: [(&str, &str); 15] = [
     ("requirepeer", "PGREQUIREPEER"),
     ("service", "PGSERVICE"),
     ("sslcrl", "PGSSLCRL"),
+    ("sslcrldir", "PGSSLCRLDIR"),
+    ("sslcertmode", "PGSSLCERTMODE"),
+    ("sslnegotiation", "PGSSLNEGOTIATION"),
+    ("sslsni", "PGSSLSNI"),
+    ("ssl_min_protocol_version", "PGSSLMINPROTOCOLVERSION"),
+    ("ssl_max_protocol_version", "PGSSLMAXPROTOCOLVERSION"),
 ];
 
-const PASSED_TO_SQLX: &[&str] = &["user", "dbname", "options", "sslcert", "sslkey"];
+const PASSED_TO_SQLX: &[&str] = &["user", "dbname", "options"];
 const READ_HERE: &[&str] = &[
     "host",
     "port",
     "password",
     "sslmode",
     "sslrootcert",
+    "sslcert",
+    "sslkey",
     "connect_timeout",
 ];
 
 /// Accepted but ignored: inboxd sets its own name, encoding and timeouts, and picks the writable
-/// host.
+/// host. No supported server compresses.
 const WITHOUT_EFFECT: &[&str] = &[
     "application_name",
     "client_encoding",
@@ -47,17 +60,37 @@ const WITHOUT_EFFECT: &[&str] = &[
     "keepalives_interval",
     "keepalives_count",
     "tcp_user_timeout",
+    "sslcompression",
 ];
 
 /// These parameters are supported only with the listed values.
-const LIMITED: [(&str, &[&str]); 7] = [
+const LIMITED: [(&str, &[&str]); 8] = [
     ("target_session_attrs", &["any", "read-write", "primary"]),
     ("channel_binding", &["disable", "prefer"]),
     ("gssencmode", &["disable", "prefer"]),
     ("sslnegotiation", &["postgres"]),
-    ("sslcompression", &["0"]),
+    ("sslcertmode", &["allow"]),
     ("sslsni", &["1"]),
     ("ssl_min_protocol_version", &["TLSv1", "TLSv1.1", "TLSv1.2"]),
+    ("ssl_max_protocol_version", &["TLSv1.3"]),
+];
+
+/// These parameters need no refusal if no connection uses TLS.
+const ONLY_FOR_TLS: &[&str] = &[
+    "sslcrl",
+    "sslcrldir",
+    "sslsni",
+    "ssl_min_protocol_version",
+    "ssl_max_protocol_version",
+];
+
+/// libpq refuses an empty value of these parameters. For any other, it means the default.
+const NEVER_EMPTY: &[&str] = &[
+    "sslmode",
+    "sslcertmode",
+    "sslnegotiation",
+    "channel_binding",
+    "gssencmode",
 ];
 
 /// The values of these parameters appear in the log.
@@ -85,13 +118,22 @@ pub(super) fn read(
     }
 
     let mut parameters = Parameters::new();
+    // PGSSLMODE overrides this older variable.
+    if variable("PGREQUIRESSL").is_some_and(|value| value.starts_with('1')) {
+        parameters.insert("sslmode".into(), "require".into());
+    }
     for (key, name) in VARIABLES {
         if let Some(value) = variable(name) {
             parameters.insert(key.into(), value);
         }
     }
-    parameters.extend(written.into_iter().filter(|(_, value)| !value.is_empty()));
+    parameters.extend(written);
+    parameters.retain(|key, value| !value.is_empty() || NEVER_EMPTY.contains(&key.as_str()));
 
+    let get = |key: &str| parameters.get(key).map_or("", String::as_str);
+    if get("sslmode") == "disable" || get("host").split(',').all(is_socket) {
+        parameters.retain(|key, _| !ONLY_FOR_TLS.contains(&key.as_str()));
+    }
     for (key, value) in &parameters {
         check_support(key, value)?;
     }
@@ -115,6 +157,11 @@ fn log_could_leak_password(parameters: &Parameters) -> bool {
         || has_host(get("dbname"))
 }
 
+/// Whether a host is the directory of a Unix socket. The default is one.
+pub(super) fn is_socket(host: &str) -> bool {
+    host.starts_with('/') || host.is_empty()
+}
+
 /// Whether a text can be a host name, an IP address or the directory of a socket.
 fn is_host(text: &str) -> bool {
     let (address, _zone) = text.split_once('%').unwrap_or((text, ""));
@@ -130,7 +177,7 @@ fn error_could_leak_password(url: &str, written: &[(String, String)]) -> bool {
         if follows_password && check_support(key, value).is_err() {
             return true;
         }
-        // `written` always has a `password` from before the `@`. Only one in the query counts.
+        // `written` may have a `password` from before the `@`. Only one in the query counts.
         let is_in_query = url.contains(&format!("?{key}=")) || url.contains(&format!("&{key}="));
         let is_password_parameter = key.ends_with("password") && is_in_query;
         // After a typo such as `/db&password=…`, the password is a part of another value.
@@ -173,6 +220,8 @@ fn parse_url(url: &str) -> Option<Vec<(String, String)>> {
         ("dbname", database),
         ("password", password),
     ];
+    // Only a parameter in the query can override its variable with an empty value.
+    pairs.retain(|(_, value)| !value.is_empty());
     for parameter in query.split_terminator('&') {
         match parameter.split_once('=')? {
             // libpq accepts this spelling from JDBC.
@@ -216,13 +265,17 @@ fn decode_value(key: &str, value: &str) -> Option<String> {
 
 /// Fails if inboxd does not support this parameter, or this value of it.
 fn check_support(key: &str, value: &str) -> Result<(), String> {
-    if let Some((_, values)) = LIMITED.iter().find(|(name, _)| *name == key) {
+    let name = match VARIABLES.iter().find(|(parameter, _)| *parameter == key) {
+        Some((_, variable)) => format!("{key} ({variable})"),
+        None => key.to_owned(),
+    };
+    if let Some((_, values)) = LIMITED.iter().find(|(parameter, _)| *parameter == key) {
         if values.contains(&value) {
             return Ok(());
         }
         let values = values.join(" or ");
         return Err(format!(
-            "this value of {key} is not supported: use {values}"
+            "this value of {name} is not supported: use {values}"
         ));
     }
 
@@ -240,7 +293,7 @@ fn check_support(key: &str, value: &str) -> Result<(), String> {
                 .into(),
         )
     } else if is_word {
-        Err(format!("the parameter {key} is not supported"))
+        Err(format!("the parameter {name} is not supported"))
     } else {
         // This key may be a part of a password, so the error must not quote it.
         Err(SYNTAX.into())
