@@ -193,7 +193,7 @@ impl PostLog {
             store.write(vec![webhooks::save_sql(id, posted)]).await?;
             self.is_unsaved = false;
         } else if let Some(posted) = store.posted_status(id).await? {
-            self.posted = Some(posted);
+            self.posted = Some(to_ascii(&posted));
         } else if self.makes_first_post {
             self.posted = None;
         }
@@ -246,7 +246,16 @@ fn status_text(snapshot: &Snapshot) -> String {
     for problem in &snapshot.problems {
         lines.push(format!("• {}", problem.title));
     }
-    lines.join("\n")
+    to_ascii(&lines.join("\n"))
+}
+
+/// Escapes the characters that the encoding of a database may lack. Any other text stays as it is.
+fn to_ascii(text: &str) -> String {
+    let escape = |character: char| match character {
+        ascii if ascii.is_ascii() => ascii.to_string(),
+        other => other.escape_unicode().to_string(),
+    };
+    text.chars().map(escape).collect()
 }
 
 /// The text for a chat: the database with its server, and each problem with its start and cause.
@@ -262,7 +271,9 @@ fn chat_text(database: &Database, snapshot: &Snapshot) -> String {
             lines.push(format!("  {detail}"));
         }
     }
-    lines.join("\n")
+    // Slack reads `<…>` as a mention or a link, and names and errors can contain anything.
+    let text = lines.join("\n").replace('&', "&amp;");
+    text.replace('<', "&lt;").replace('>', "&gt;")
 }
 
 fn failed_post_problem(failure: &Failure) -> Problem {
