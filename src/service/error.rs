@@ -143,6 +143,24 @@ impl Error {
         }
     }
 
+    /// The error for a client that may not read messages. A violated constraint, a failed cast or a
+    /// user's trigger can quote a row, so only the classes that concern no row keep their text.
+    pub(crate) fn without_values(&self) -> Self {
+        const WITHOUT_ROWS: [&str; 14] = [
+            "08", "0A", "25", "28", "2B", "3D", "3F", "40", "42", "53", "55", "57", "58", "IX",
+        ];
+        let may_quote_row = |code: &String| !WITHOUT_ROWS.iter().any(|it| code.starts_with(it));
+        if !self.sqlstate.as_ref().is_some_and(may_quote_row) {
+            return self.clone();
+        }
+        Self {
+            message: "PostgreSQL has reported an error that may quote a message".into(),
+            detail: None,
+            hint: Some("To read it, use a token or the command line".into()),
+            ..self.clone()
+        }
+    }
+
     pub(crate) fn with_hint(self, hint: impl Into<String>) -> Self {
         Self {
             hint: Some(hint.into()),

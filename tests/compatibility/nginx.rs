@@ -6,7 +6,10 @@ use serde_json::json;
 
 use crate::{
     browser::run_browser,
-    support::{ADMIN_TOKEN, Process, Service, free_port, scenario::Scenario},
+    support::{
+        ADMIN_TOKEN, Process, Service, free_port,
+        scenario::{Scenario, message_id},
+    },
 };
 
 const DEFAULT_LOCATION: &str = "location / { proxy_pass http://127.0.0.1:8087; }";
@@ -57,6 +60,21 @@ async fn behind_a_plain_proxy_pass_only_a_client_with_a_token_makes_changes() {
         let policies = scenario.ok(&["policy", "--json"]).await.json();
         assert_eq!(policies[0]["retention"], retention);
     }
+}
+
+#[tokio::test]
+async fn behind_a_plain_proxy_pass_nobody_reads_messages_or_the_history_without_a_token() {
+    let scenario = Scenario::inbox().await;
+    let mut service = scenario.inboxd(&["serve"]).without_token().start();
+    let _nginx = put_behind_nginx(&mut service, DEFAULT_LOCATION);
+    let status = service.wait_for_status("healthy").await;
+    assert_eq!(status["events"], json!([]));
+
+    let key = message_id(1).to_string();
+    for path in [&format!("/v1/messages?key={key}"), "/v1/events", "/v1/runs"] {
+        assert_eq!(service.send("GET", path).await.status(), 403, "{path}");
+    }
+    run_browser("anonymous.mjs", &[&service.url, &key]).await;
 }
 
 #[tokio::test]

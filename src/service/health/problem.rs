@@ -251,6 +251,21 @@ impl Problem {
         self.detail(error.to_string())
     }
 
+    /// Replaces the texts of the errors that may quote a stored value.
+    pub(crate) fn hide_values(&mut self) {
+        for error in &mut self.errors {
+            let hidden = error.without_values();
+            if hidden != *error {
+                // The detail has each line only once, so it may lack some of this error.
+                let text = error.to_string();
+                let is_other = |line: &&str| !text.lines().any(|own| own == *line);
+                self.detail = Vec::from_iter(self.detail.lines().filter(is_other)).join("\n");
+                add_lines(&mut self.detail, &hidden.to_string());
+                *error = hidden;
+            }
+        }
+    }
+
     /// Returns the text of the first error that caused the problem. `None` if no error did.
     pub(crate) fn error_text(&self) -> Option<String> {
         self.errors.first().map(Error::to_string)

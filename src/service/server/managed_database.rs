@@ -24,7 +24,7 @@ use crate::service::{
     error::{Error, Result},
     health::{Problem, Snapshot, check},
     inbox::QualifiedName,
-    postgres::{Audit, Heartbeat},
+    postgres::{Audit, Heartbeat, store::runs::StepOutcome},
     run::Context,
 };
 
@@ -44,6 +44,8 @@ pub(super) struct ManagedDatabase {
     pub(super) watchdog: Watchdog,
     /// Whether the token of the request that has this handle may make changes.
     pub(super) may_change: bool,
+    /// Whether the request that has this handle may read neither messages nor the history.
+    pub(super) is_anonymous: bool,
     snapshots: Snapshots,
     /// `None` if no webhook is configured.
     webhook_problem: Option<watch::Receiver<Option<Problem>>>,
@@ -93,6 +95,7 @@ impl ManagedDatabase {
             runs,
             watchdog,
             may_change: false,
+            is_anonymous: false,
             snapshots,
             webhook_problem,
             requests: Arc::new(Semaphore::new(MAX_REQUESTS)),
@@ -137,6 +140,9 @@ impl ManagedDatabase {
         let failed_post = webhook.and_then(|problem| problem.borrow().clone());
         for problem in stuck_task.into_iter().chain(failed_post) {
             Arc::make_mut(&mut snapshot).add_problem(problem);
+        }
+        if self.is_anonymous {
+            hide_records(Arc::make_mut(&mut snapshot));
         }
         Ok(snapshot)
     }
@@ -203,6 +209,22 @@ impl Workers {
             self.run().await;
         };
         tokio::join!(init, workers);
+    }
+}
+
+/// Removes the history from a snapshot, and the values of messages that its errors may quote.
+fn hide_records(snapshot: &mut Snapshot) {
+    snapshot.events.clear();
+    for problem in &mut snapshot.problems {
+        problem.hide_values();
+    }
+    if let Some(run) = &mut snapshot.last_run {
+        run.error = run.error.as_ref().map(Error::without_values);
+        for step in &mut run.steps {
+            if let StepOutcome::Failed(error) | StepOutcome::Kept(error) = &mut step.outcome {
+                *error = error.without_values();
+            }
+        }
     }
 }
 

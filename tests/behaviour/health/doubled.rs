@@ -3,7 +3,7 @@
 
 use std::ops::Range;
 
-use serde_json::{Value, json};
+use serde_json::Value;
 
 use super::webhook::Receiver;
 use crate::support::{
@@ -68,10 +68,8 @@ async fn a_quick_repair_does_not_hide_doubled_messages_from_webhook_and_metrics(
     let series = r#"inboxd_doubled_messages{inbox="public.inbox"} 100"#;
     assert!(metrics.contains(series), "{metrics}");
 
-    let acknowledge = service
-        .request("POST", "/v1/inboxes/inbox/doubled/acknowledge")
-        .json(&json!({ "reason": "refunded" }));
-    assert_eq!(acknowledge.send().await.unwrap().status(), 204);
+    let acknowledge = "/v1/inboxes/inbox/doubled/acknowledge?reason=refunded";
+    assert_eq!(service.send("POST", acknowledge).await.status(), 204);
     let status = service.wait_for_status("healthy").await;
     assert_eq!(status["inboxes"][0]["doubled_messages"], 0);
     let rows: i64 = scenario.app.value("select count(*) from inbox").await;

@@ -2,6 +2,7 @@
 
 mod abandoned;
 mod access;
+mod anonymous;
 mod openapi;
 mod refusals;
 
@@ -71,7 +72,7 @@ async fn a_partition_on_hold_is_shown_at_once_and_until_its_release() {
         (today().await["state"].clone(), today().await["day"].clone()),
         (json!("today"), json!(day))
     );
-    put(&service, &hold, json!({ "reason": "case 4711" }), 200).await;
+    call(&service, "PUT", &format!("{hold}?reason=case+4711"), 200).await;
     assert_eq!(today().await["hold"], "case 4711");
     assert_eq!(today().await["removal_at"], Value::Null);
     call(&service, "DELETE", &hold, 204).await;
@@ -139,10 +140,10 @@ async fn a_run_can_be_started_and_followed_and_a_pause_keeps_it_from_working() {
             .value(&format!("select now() + interval '{hours} hours'"))
             .await
     };
-    let too_long = json!({ "reason": "upgrade", "until": in_hours(24 * 400).await });
+    let too_long = json!({ "until": in_hours(24 * 400).await });
     put(&service, "/v1/pause", too_long, 400).await;
-    let pause = json!({ "reason": "upgrade", "until": in_hours(1).await });
-    put(&service, "/v1/pause", pause, 200).await;
+    let pause = json!({ "until": in_hours(1).await });
+    put(&service, "/v1/pause?reason=upgrade", pause, 200).await;
     let status = get(&service, "/v1/status").await;
     assert_eq!(status["paused"]["reason"], "upgrade");
     let table = database.partition_name(7).await;
@@ -226,14 +227,14 @@ async fn a_warning_fails_the_health_check_only_if_the_monitor_asks_for_that() {
 }
 
 #[tokio::test]
-async fn the_history_has_the_reason_from_the_query_string_even_if_the_body_has_another() {
+async fn the_history_has_the_reason_from_the_query_string() {
     let (database, service) = serve_new_inbox("").await;
     let until: DateTime<Utc> = database.value("select now() + interval '1 hour'").await;
     let hold = format!("/v1/inboxes/inbox/partitions/{}/hold", until.date_naive());
     let pause = json!({ "until": until }).to_string();
     let requests = [
         ("PUT", hold.as_str(), ""),
-        ("PUT", &hold, r#"{"reason": "another"}"#),
+        ("PUT", &hold, "{}"),
         ("DELETE", &hold, ""),
         (
             "PATCH",

@@ -6,5 +6,7 @@ mod everyday;
 mod first_hour;
 mod http;
 mod input;
+mod limits;
+mod posts;
 mod web_ui;
 mod wrong_database;

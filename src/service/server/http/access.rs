@@ -44,6 +44,10 @@ const REMOTE_CLIENTS_NEED_TOKEN: &str = "No access token is configured, so inbox
     direct requests from localhost. To allow remote access, set INBOXD_READ_TOKEN or \
     INBOXD_ADMIN_TOKEN";
 
+const RECORDS_NEED_TOKEN: &str = "Messages and the history need a token, and none is \
+    configured. Set INBOXD_READ_TOKEN to a secret of at least 16 characters, and restart inboxd. \
+    The command line needs no token";
+
 /// The database handle of an authorised request. The history records the token's name as author.
 pub(super) type Authorized = Extension<ManagedDatabase>;
 
@@ -57,6 +61,7 @@ pub(crate) struct Access {
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum LocalAccess {
     /// inboxd cannot tell a local client from a proxy on this host, or from another user here.
+    /// They may therefore read neither messages nor the history.
     Read,
     /// Only for trying inboxd on a private PostgreSQL server.
     Admin,
@@ -66,10 +71,11 @@ pub(crate) enum LocalAccess {
 struct Client {
     name: String,
     may_change: bool,
+    is_anonymous: bool,
 }
 
-/// Middleware that refuses unauthorised requests. A request to one database gets its
-/// [`Authorized`] handle.
+/// Middleware that refuses unauthorised requests, and gives the others handles with the rights of
+/// their client. A request to one database gets its [`Authorized`] handle.
 pub(super) async fn require_authorization(
     State(access): State<Arc<Access>>,
     ConnectInfo(peer): ConnectInfo<SocketAddr>,
@@ -82,15 +88,26 @@ pub(super) async fn require_authorization(
         Err(error) => return refusal_response(error),
     };
 
-    // The routes of a database are mounted with exactly one database. Routes that span several are
-    // read-only, so they need no author for the history.
-    if let [database] = &*databases {
-        let mut database = database.clone();
-        database.context.audit.actor = client.name;
+    let databases = Databases::from_iter(databases.iter().cloned().map(|mut database| {
+        database.context.audit.actor.clone_from(&client.name);
         database.may_change = client.may_change;
-        request.extensions_mut().insert(database);
+        database.is_anonymous = client.is_anonymous;
+        database
+    }));
+    // The routes of a database are mounted with exactly one database.
+    if let [database] = &*databases {
+        request.extensions_mut().insert(database.clone());
     }
+    request.extensions_mut().insert(databases);
     next.run(request).await
+}
+
+/// Refuses a client without a token. Each handler that reads messages or the history begins here.
+pub(super) fn require_token(database: &ManagedDatabase) -> ApiResult<()> {
+    if database.is_anonymous {
+        return Err(ApiError::forbidden("no-tokens", RECORDS_NEED_TOKEN));
+    }
+    Ok(())
 }
 
 /// Authorises a request by these rules:
@@ -125,6 +142,7 @@ fn authorize(
         return Ok(Client {
             name: "local".into(),
             may_change,
+            is_anonymous: !may_change,
         });
     }
 
@@ -145,6 +163,7 @@ fn authorize(
     Ok(Client {
         name: token.name.clone(),
         may_change: token.may_change,
+        is_anonymous: false,
     })
 }
 

@@ -3,15 +3,14 @@
 use std::error::Error;
 
 use axum::{
-    Json, RequestExt,
-    body::Bytes,
+    Json,
     extract::{
         FromRequest, FromRequestParts, Request,
         rejection::{JsonRejection, PathRejection, QueryRejection},
     },
 };
 use serde::{Deserialize, de::DeserializeOwned};
-use utoipa::{IntoParams, ToSchema};
+use utoipa::IntoParams;
 
 use super::error::ApiError;
 
@@ -59,50 +58,6 @@ pub(super) struct ReasonQuery {
     #[serde(default)]
     #[param(required = false)]
     pub(super) reason: String,
-}
-
-impl ReasonQuery {
-    /// Falls back on a reason in the request's body, where version 0.9 expected some of them.
-    pub(super) fn or(self, reason_in_body: String) -> String {
-        if self.reason.is_empty() {
-            reason_in_body
-        } else {
-            self.reason
-        }
-    }
-}
-
-/// An optional body, in place of the query parameter `reason`.
-#[derive(Deserialize, ToSchema)]
-#[serde(deny_unknown_fields)]
-pub(super) struct ReasonBody {
-    #[serde(default)]
-    reason: String,
-}
-
-impl RequestBody for ReasonBody {
-    const EXAMPLE: &str = r#"Send JSON such as {"reason": "audit"}"#;
-}
-
-/// The reason from the query string, or else from an optional body `{"reason": "…"}`.
-pub(super) struct Reason(pub(super) String);
-
-impl<S: Send + Sync> FromRequest<S> for Reason {
-    type Rejection = ApiError;
-
-    async fn from_request(mut request: Request, state: &S) -> Result<Self, ApiError> {
-        let Query(query): Query<ReasonQuery> = request.extract_parts().await?;
-        let bytes = Bytes::from_request(request, state)
-            .await
-            .map_err(|rejection| invalid_body::<ReasonBody>(rejection.into()))?;
-        if bytes.is_empty() {
-            return Ok(Self(query.reason));
-        }
-
-        let Json(ReasonBody { reason }) =
-            Json::from_bytes(&bytes).map_err(invalid_body::<ReasonBody>)?;
-        Ok(Self(query.or(reason)))
-    }
 }
 
 impl From<PathRejection> for ApiError {

@@ -9,7 +9,7 @@ use utoipa::ToSchema;
 use super::{
     access::Authorized,
     error::{ApiError, ApiResult},
-    extract::{Body, Path, Query, Reason, ReasonBody, ReasonQuery, RequestBody},
+    extract::{Body, Path, Query, ReasonQuery, RequestBody},
 };
 use crate::service::{
     commands::{
@@ -44,6 +44,8 @@ impl RequestBody for Settings {
 }
 
 /// Returns the result of the latest health check: the health status, problems and inboxes.
+///
+/// Without a token, `events` is empty, and errors that can quote a stored value lack their text.
 #[utoipa::path(get, path = "/v1/status", responses((status = 200, body = Snapshot)))]
 pub(super) async fn status(database: Authorized) -> ApiResult<Json<Arc<Snapshot>>> {
     Ok(Json(database.snapshot().await?))
@@ -119,14 +121,14 @@ pub(super) async fn partitions(
 #[utoipa::path(
     put, path = "/v1/inboxes/{name}/partitions/{day}/hold",
     params(("name" = String, Path), ("day" = String, Path), ReasonQuery),
-    request_body = ReasonBody, responses((status = 200, body = Hold))
+    responses((status = 200, body = Hold))
 )]
 pub(super) async fn hold_day(
     database: Authorized,
     Path((name, partition)): Path<(QualifiedName, DayOrTable)>,
-    Reason(reason): Reason,
+    Query(query): Query<ReasonQuery>,
 ) -> ApiResult<Json<Hold>> {
-    let mut context = database.command_context(Some(name), reason);
+    let mut context = database.command_context(Some(name), query.reason);
     let day = database.execute(partition.resolve(&mut context)).await?;
     let hold = database
         .execute_and_refresh(hold::hold(&context, day))
@@ -159,14 +161,14 @@ pub(super) async fn release_day(
 #[utoipa::path(
     post, path = "/v1/inboxes/{name}/partitions/{day}/acknowledge",
     params(("name" = String, Path), ("day" = String, Path), ReasonQuery),
-    request_body = ReasonBody, responses((status = 204))
+    responses((status = 204))
 )]
 pub(super) async fn acknowledge_day(
     database: Authorized,
     Path((name, partition)): Path<(QualifiedName, DayOrTable)>,
-    Reason(reason): Reason,
+    Query(query): Query<ReasonQuery>,
 ) -> ApiResult<StatusCode> {
-    let mut context = database.command_context(Some(name), reason);
+    let mut context = database.command_context(Some(name), query.reason);
     let day = database.execute(partition.resolve(&mut context)).await?;
     database
         .execute_and_refresh(acknowledge::lost_partitions(&context, &[day]))
@@ -178,14 +180,14 @@ pub(super) async fn acknowledge_day(
 #[utoipa::path(
     post, path = "/v1/inboxes/{name}/doubled/acknowledge",
     params(("name" = String, Path), ReasonQuery),
-    request_body = ReasonBody, responses((status = 204))
+    responses((status = 204))
 )]
 pub(super) async fn acknowledge_doubled(
     database: Authorized,
     Path(name): Path<QualifiedName>,
-    Reason(reason): Reason,
+    Query(query): Query<ReasonQuery>,
 ) -> ApiResult<StatusCode> {
-    let context = database.command_context(Some(name), reason);
+    let context = database.command_context(Some(name), query.reason);
     database
         .execute_and_refresh(acknowledge::doubled_messages(&context))
         .await?;
@@ -196,14 +198,14 @@ pub(super) async fn acknowledge_doubled(
 #[utoipa::path(
     post, path = "/v1/inboxes/{name}/policy/acknowledge",
     params(("name" = String, Path), ReasonQuery),
-    request_body = ReasonBody, responses((status = 204))
+    responses((status = 204))
 )]
 pub(super) async fn acknowledge_policy(
     database: Authorized,
     Path(name): Path<QualifiedName>,
-    Reason(reason): Reason,
+    Query(query): Query<ReasonQuery>,
 ) -> ApiResult<StatusCode> {
-    let context = database.command_context(Some(name), reason);
+    let context = database.command_context(Some(name), query.reason);
     database
         .execute_and_refresh(acknowledge::policy_change(&context))
         .await?;
@@ -214,14 +216,14 @@ pub(super) async fn acknowledge_policy(
 #[utoipa::path(
     post, path = "/v1/inboxes/{name}/publications/{publication}/acknowledge",
     params(("name" = String, Path), ("publication" = String, Path), ReasonQuery),
-    request_body = ReasonBody, responses((status = 204))
+    responses((status = 204))
 )]
 pub(super) async fn acknowledge_publication(
     database: Authorized,
     Path((name, publication)): Path<(QualifiedName, Identifier)>,
-    Reason(reason): Reason,
+    Query(query): Query<ReasonQuery>,
 ) -> ApiResult<StatusCode> {
-    let context = database.command_context(Some(name), reason);
+    let context = database.command_context(Some(name), query.reason);
     database
         .execute_and_refresh(acknowledge::publication(&context, &publication))
         .await?;

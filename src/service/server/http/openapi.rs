@@ -36,36 +36,26 @@ pub(super) fn complete(mut document: OpenApi, without_token: OpenApi) -> OpenApi
     declare_token(&mut document);
     document.merge(without_token);
     complete_operations(&mut document);
-    make_reason_bodies_optional(&mut document);
     document
 }
 
 /// Requires a bearer token for each operation. For reading it is optional, because none may be
-/// configured.
+/// configured, unless the handler declares it.
 fn declare_token(document: &mut OpenApi) {
     let bearer = SecurityScheme::Http(Http::new(HttpAuthScheme::Bearer));
     let components = document.components.get_or_insert_default();
     components.add_security_scheme(TOKEN_SCHEME, bearer);
 
     let token = SecurityRequirement::new(TOKEN_SCHEME, Vec::<String>::new());
-    for operation in operations_mut(document) {
-        operation.security = Some(vec![token.clone()]);
-    }
     let paths = document.paths.paths.values_mut();
     for read in paths.filter_map(|path| path.get.as_mut()) {
-        read.security = Some(vec![token.clone(), SecurityRequirement::default()]);
+        let optional = || vec![token.clone(), SecurityRequirement::default()];
+        read.security.get_or_insert_with(optional);
     }
-}
-
-/// Declaring these bodies as an `Option` would also declare `null` as valid.
-fn make_reason_bodies_optional(document: &mut OpenApi) {
-    let reason = RefOr::T(Content::new(Some(Ref::from_schema_name("ReasonBody"))));
     for operation in operations_mut(document) {
-        if let Some(RefOr::T(body)) = &mut operation.request_body
-            && body.content.values().eq([&reason])
-        {
-            body.required = None;
-        }
+        operation
+            .security
+            .get_or_insert_with(|| vec![token.clone()]);
     }
 }
 

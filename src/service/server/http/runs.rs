@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 use utoipa::{IntoParams, ToSchema};
 
 use super::{
-    access::Authorized,
+    access::{Authorized, require_token},
     error::{ApiError, ApiResult},
     extract::{Body, Path, Query, ReasonQuery, RequestBody},
     inboxes::Items,
@@ -57,8 +57,12 @@ pub(super) async fn plan(
 }
 
 /// Lists the last 50 maintenance runs that had something to do, newest first.
-#[utoipa::path(get, path = "/v1/runs", responses((status = 200, body = Items<RunRecord>)))]
+#[utoipa::path(
+    get, path = "/v1/runs", security(("token" = [])),
+    responses((status = 200, body = Items<RunRecord>))
+)]
 pub(super) async fn runs(database: Authorized) -> ApiResult<Json<Items<RunRecord>>> {
+    require_token(&database)?;
     let items = database.execute(history::runs(&database.context)).await?;
     Ok(Json(Items { items }))
 }
@@ -127,13 +131,14 @@ pub(super) struct ById {
 
 /// Returns one maintenance run with its steps.
 #[utoipa::path(
-    get, path = "/v1/runs/{id}", params(("id" = i64, Path)),
+    get, path = "/v1/runs/{id}", params(("id" = i64, Path)), security(("token" = [])),
     responses((status = 200, body = RunRecord))
 )]
 pub(super) async fn read_run(
     database: Authorized,
     Path(ById { id }): Path<ById>,
 ) -> ApiResult<Json<RunRecord>> {
+    require_token(&database)?;
     let run = database
         .execute(history::run(&database.context, id))
         .await?;
@@ -146,10 +151,6 @@ pub(super) async fn read_run(
 pub(super) struct PauseRequest {
     /// The time at which maintenance resumes automatically.
     until: DateTime<Utc>,
-    /// Use the query parameter `reason` instead.
-    #[serde(default)]
-    #[schema(deprecated)]
-    reason: String,
 }
 
 impl RequestBody for PauseRequest {
@@ -167,7 +168,7 @@ pub(super) async fn pause(
     Query(query): Query<ReasonQuery>,
     Body(body): Body<PauseRequest>,
 ) -> ApiResult<Json<Paused>> {
-    let context = database.command_context(None, query.or(body.reason));
+    let context = database.command_context(None, query.reason);
     let paused = database
         .execute_and_refresh(pause::pause(&context, |_now| body.until))
         .await?;
@@ -211,12 +212,14 @@ pub(super) struct EventQuery {
 
 /// Lists past problems, repairs, maintenance runs, policy changes and commands, newest first.
 #[utoipa::path(
-    get, path = "/v1/events", params(EventQuery), responses((status = 200, body = Events))
+    get, path = "/v1/events", params(EventQuery), security(("token" = [])),
+    responses((status = 200, body = Events))
 )]
 pub(super) async fn events(
     database: Authorized,
     Query(EventQuery { inbox, before }): Query<EventQuery>,
 ) -> ApiResult<Json<Events>> {
+    require_token(&database)?;
     let context = database.context_for(inbox);
     let items = database
         .execute(history::events(&context, before, EVENTS_PER_PAGE.into()))

@@ -9,7 +9,7 @@ use axum::{
 use serde::Deserialize;
 
 use super::{
-    access::Authorized,
+    access::{Authorized, require_token},
     error::{ApiError, ApiResult},
     extract::{Path, Query},
     inboxes,
@@ -139,6 +139,9 @@ async fn load_frame(database: &ManagedDatabase) -> ApiResult<Frame> {
         database: database.context.database.to_string(),
         is_one_of_many: database.name().is_some(),
         may_change: database.may_change,
+        refusal: require_token(database)
+            .err()
+            .map(|error| error.detail_as_sentence()),
     })
 }
 

@@ -60,6 +60,7 @@ impl DatabasesPage {
             database: format::count(snapshots.len(), "database"),
             is_one_of_many: false,
             may_change: false,
+            refusal: None,
         };
 
         let mut rows = Vec::new();

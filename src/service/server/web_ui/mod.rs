@@ -43,6 +43,8 @@ pub(super) struct Frame {
     pub(super) is_one_of_many: bool,
     /// Whether the page has buttons. A read token may not use them.
     pub(super) may_change: bool,
+    /// Why this client may read neither messages nor the history. `None` if it may.
+    pub(super) refusal: Option<String>,
 }
 
 #[derive(Template)]

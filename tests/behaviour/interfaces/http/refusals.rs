@@ -107,6 +107,8 @@ async fn assert_unknown_input_changes_nothing(service: &Service, database: &Data
         for body in ["dry_run=true", "[]", "null"] {
             assert_refused(operation.request(service, "").body(body), 400, body).await;
         }
+        let with_reason = operation.request(service, "").body(r#"{"reason": "a"}"#);
+        assert_refused(with_reason, 422, "field `reason` is unknown").await;
         operation.body["dry_run"] = true.into();
         assert_refused(operation.request(service, ""), 422, "`dry_run`").await;
     }
@@ -124,7 +126,6 @@ async fn every_operation_refuses_input_that_it_does_not_declare() {
         ("GET", "/v1/plan?retention=3d", "{}", 400, "retention"),
         ("GET", "/v1/messages?inbox=a&inbox=b", "", 400, "repeated"),
         ("PUT", "/v1/pause", r#"{"inbox": "a"}"#, 422, "`inbox`"),
-        ("POST", "/v1/runs", r#"{"reason": "a"}"#, 422, "`reason`"),
     ] {
         assert_refused(service.request(method, path).body(body), status, name).await;
     }
