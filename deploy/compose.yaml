@@ -1,11 +1,12 @@
 # inboxd with PostgreSQL, Prometheus and Grafana, for one machine. Needs Compose 2.23.1 or later.
-#   echo "PASSWORD=$(openssl rand -hex 24)" > deploy/.env
+#   printf 'PASSWORD=%s\nADMIN_TOKEN=%s\n' $(openssl rand -hex 24) $(openssl rand -hex 24) \
+#     > deploy/.env
 #   docker compose --file deploy/compose.yaml up --build --detach
-# All but Prometheus take this password:
-#   the page     http://127.0.0.1:8087, with any user name
-#   Grafana      http://127.0.0.1:3000, as admin
-#   PostgreSQL   127.0.0.1:5432, database app, as postgres
-#   Prometheus   http://127.0.0.1:9090/alerts
+# Then log in with these secrets:
+#   the page     http://127.0.0.1:8087, with any user name and ADMIN_TOKEN
+#   Grafana      http://127.0.0.1:3000, as admin with ADMIN_TOKEN
+#   PostgreSQL   127.0.0.1:5432, database app, as postgres with PASSWORD
+#   Prometheus   http://127.0.0.1:9090/alerts, without a login
 name: inboxd
 
 services:
@@ -13,7 +14,7 @@ services:
     image: postgres:18
     environment:
       POSTGRES_DB: app
-      POSTGRES_PASSWORD: &password ${PASSWORD:?write it to deploy/.env}
+      POSTGRES_PASSWORD: ${PASSWORD:?write it to deploy/.env}
     configs:
       - { source: password.sql, target: /docker-entrypoint-initdb.d/2-password.sql }
     volumes:
@@ -35,7 +36,7 @@ services:
     environment:
       DATABASE_URL: postgres://inboxd:${PASSWORD}@postgres/app
       INBOXD_CONSUMER_ROLES: inbox_consumer
-      INBOXD_ADMIN_TOKEN: *password
+      INBOXD_ADMIN_TOKEN: &token ${ADMIN_TOKEN:?write it to deploy/.env}
     depends_on:
       postgres: { condition: service_healthy }
 
@@ -61,7 +62,7 @@ services:
   grafana:
     image: grafana/grafana:12.4.9
     environment:
-      GF_SECURITY_ADMIN_PASSWORD: *password
+      GF_SECURITY_ADMIN_PASSWORD: *token
     configs:
       - { source: datasource.yml, target: /etc/grafana/provisioning/datasources/inboxd.yml }
       - { source: dashboards.yml, target: /etc/grafana/provisioning/dashboards/inboxd.yml }

@@ -7,6 +7,7 @@ from pathlib import Path
 from support import DEPLOY, REMOTE_HOST, DeploymentTest, Postgres, run
 
 PASSWORD = "0123456789abcdef" * 3
+TOKEN = "fedcba9876543210" * 3
 
 
 class Compose(DeploymentTest):
@@ -15,8 +16,8 @@ class Compose(DeploymentTest):
         # A warning makes the JSON invalid.
         self.project = json.loads(run(
             "docker-compose", "--env-file", "/dev/null", "--file", DEPLOY / "compose.yaml",
-            "config", "--format", "json", env=os.environ | {"PASSWORD": PASSWORD},
-            stderr=subprocess.STDOUT))
+            "config", "--format", "json", stderr=subprocess.STDOUT,
+            env=os.environ | {"PASSWORD": PASSWORD, "ADMIN_TOKEN": TOKEN}))
         self.services = self.project["services"]
 
     def files(self, name):
@@ -34,6 +35,18 @@ class Compose(DeploymentTest):
             for name, text in self.files(service).items():
                 self.path(name).write_text(text)
         run("promtool", "check", "config", self.path("/etc/prometheus/prometheus.yml"))
+
+    def test_the_printed_command_writes_a_token_that_is_no_password_of_the_database(self) -> None:
+        lines = (DEPLOY / "compose.yaml").read_text().splitlines()[1:3]
+        secrets = self.path("/deploy/.env")
+        run("sh", "-c", "\n".join(line.removeprefix("#") for line in lines), cwd=self.folder)
+        services = json.loads(run(
+            "docker-compose", "--env-file", secrets, "--file", DEPLOY / "compose.yaml",
+            "config", "--format", "json"))["services"]
+
+        inboxd = services["inboxd"]["environment"]
+        for password in inboxd["DATABASE_URL"], json.dumps(services["postgres"]):
+            self.assertNotIn(inboxd["INBOXD_ADMIN_TOKEN"], password)
 
     def test_no_two_services_build_an_image_of_the_same_name(self):
         images = [service.get("image", name)
@@ -57,5 +70,5 @@ class Compose(DeploymentTest):
             self.complete(*container(name))
         service = self.publish(inboxd["ports"][0]["target"], *container("inboxd"))
 
-        self.assert_web_ui(service, token=PASSWORD, host=REMOTE_HOST)
+        self.assert_web_ui(service, token=TOKEN, host=REMOTE_HOST)
         self.assert_deduplicates(postgres, role="inbox_consumer", database=database)

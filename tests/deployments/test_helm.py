@@ -68,6 +68,7 @@ class Helm(DeploymentTest):
         service = self.publish(port["containerPort"], *self.resolve(objects, deployment, secrets))
         for probe in container["livenessProbe"], container["readinessProbe"]:
             self.assertEqual(probe["httpGet"]["port"], port["name"])
+            self.assertGreaterEqual(probe["timeoutSeconds"], 5)
             service.wait_for(
                 lambda: service.request(probe["httpGet"]["path"], host=REMOTE_HOST)[0] == 200)
         job = "Job", "inboxd-init"

@@ -7,8 +7,9 @@
 #     --set image.repository=registry.example.org/inboxd,image.tag=first
 
 # The name of an existing Secret. Each of its keys becomes an environment variable. If you configure
-# no token, the web UI is read-only, and reachable only through `kubectl port-forward`. If you set
-# `databases`, this Secret is optional, and should contain only tokens.
+# no token, the web UI is read-only, lacks messages and the history, and is reachable only through
+# `kubectl port-forward`. If you set `databases`, this Secret is optional, and should contain only
+# tokens.
 secret: inboxd
 # The key of the Secret that contains the database URL, such as `uri` for CloudNativePG. If you set
 # this, the other keys are ignored, and so is a DATABASE_URL from extraEnvFrom. The URL is mounted

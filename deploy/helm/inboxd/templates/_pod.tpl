@@ -105,10 +105,13 @@ containers:
     {{- if eq .command "serve" }}
     ports:
       - { name: http, containerPort: 8087 }
+    {{- /* A busy service or a throttled CPU can miss the default timeout of 1 second. */}}
     livenessProbe:
       httpGet: { path: /livez, port: http }
+      timeoutSeconds: 10
       failureThreshold: 6
     readinessProbe:
       httpGet: { path: /readyz, port: http }
+      timeoutSeconds: 10
     {{- end }}
 {{- end }}
