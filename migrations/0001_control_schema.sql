@@ -70,8 +70,8 @@ create table if not exists inboxd.webhooks (
 );
 
 -- The one consumer that may use an inbox whose key has no column for its name. The Rust library
--- adds the row at its first start, with sql/consumer/register_consumer.sql, and then refuses to
--- start under another name.
+-- adds the row at its first start, with inboxd.register_consumer, and then refuses to start under
+-- another name.
 create table if not exists inboxd.consumers (
   inbox text primary key,
   name  text not null

@@ -3,6 +3,7 @@
 --
 --   set inboxd."table" = 'public.inbox';  -- the inbox, which need not exist yet
 --   set inboxd.schema = 'inboxd_partitions';
+--   set inboxd.owner = 'app';
 with wanted as materialized (
   select name[2] as inbox,
     (select oid from pg_class
@@ -11,13 +12,26 @@ with wanted as materialized (
     to_regnamespace(quote_ident(current_setting('inboxd.schema', true))) as schema
   from parse_ident(nullif(current_setting('inboxd.table', true), '')) as name
 ),
+functions as materialized (
+  select pg_proc.oid, proowner
+  from wanted join pg_proc on pronamespace = schema and pronargs = 0 and proname = any (array[
+    inbox || '_day', inbox || '_guard', inbox || '_keep_key', inbox || '_note_change',
+    inbox || '_check_ctid'
+  ]::name[])
+),
 -- Materialized, because the planner would otherwise compute this once for each table.
 users as materialized (
   select adrelid as oid
-  from wanted
-  join pg_proc on pronamespace = schema and proname = (inbox || '_day')::name
-  join pg_depend on refclassid = 'pg_proc'::regclass and refobjid = pg_proc.oid
+  from functions
+  join pg_depend on refclassid = 'pg_proc'::regclass and refobjid = functions.oid
   join pg_attrdef on classid = 'pg_attrdef'::regclass and pg_attrdef.oid = objid
+  union all
+  -- A dropped inbox leaves the trigger inboxd_change on its filters and detached partitions.
+  select tgrelid
+  from functions
+  join pg_depend on refclassid = 'pg_proc'::regclass and refobjid = functions.oid
+  join pg_trigger on classid = 'pg_trigger'::regclass and pg_trigger.oid = objid
+  where tgname <> 'inboxd_change'
   union all
   select coalesce(inhparent, pg_class.oid)
   from wanted
@@ -31,6 +45,10 @@ users as materialized (
 select format('%s.%I', relnamespace::regnamespace, relname) as name
 from wanted, users join pg_class using (oid)
 where not relispartition and oid is distinct from own
+union all
+-- The inbox's owner cannot replace a function that belongs to another role.
+select format('the role %s', proowner::regrole) from functions
+where not pg_has_role(current_setting('inboxd.owner', true), proowner, 'usage')
 union all
 -- Adoption moves a table and its indexes into that schema, so the index names must be free too.
 select taken.oid::regclass::text

@@ -4,7 +4,7 @@
 //! the days 18 to 24, a retention of 3 days, 2 days ahead and a removal delay of 24 hours. So day
 //! 18 has been expired since midnight, and no step is due.
 
-use std::{fmt::Display, time::Duration};
+use std::{collections::BTreeSet, fmt::Display, time::Duration};
 
 use chrono::{DateTime, TimeDelta, Utc};
 use serde_json::json;
@@ -12,13 +12,14 @@ use uuid::Uuid;
 
 use super::{
     inbox::*,
-    inspect::{self, Candidates, Discovered, FixedFunction, Remembered},
+    inspect::{self, Candidates, Discovered, FixedFunction, Record, Remembered},
     plan::{self, Conditions, Step},
 };
 
 pub(crate) const HOUR: Duration = Duration::from_secs(3600);
 pub(crate) const DAY: Duration = Duration::from_secs(24 * 3600);
 
+const TABLE_VERSION: &str = "1:1";
 const GUARD_CHECKSUM: &str = "0123abcd volatile definer";
 
 /// A table of cases, `change => expected result;`. Each case starts from a new given value.
@@ -72,7 +73,7 @@ impl Facts {
         objects.functions.extend([
             function("guard", GUARD_CHECKSUM),
             function("day", &inspect::day_checksum(OpenDays::default())),
-            fixed_function(FixedFunction::KeepKey),
+            fixed_function(FixedFunction::KeepKey, "inbox_day"),
         ]);
         facts.function("day").all_may_execute = true;
         facts.function("day").others_may_execute = true;
@@ -110,7 +111,7 @@ impl Facts {
         let partitions: Vec<_> = (18..=24).map(partition).collect();
         let table = Parent {
             oid: 1,
-            table_version: "1:1".into(),
+            table_version: TABLE_VERSION.into(),
             name: name("inbox"),
             owner: Owner {
                 name: id("owner"),
@@ -126,7 +127,7 @@ impl Facts {
             grants: vec![grant("consumers", "SELECT"), grant("consumers", "INSERT")],
             roles: roles(),
             triggers: Trigger::of_ctid_check(&names()).into(),
-            objects: Some(objects_of_every_inbox()),
+            objects: Some(objects_of_every_inbox(range_column)),
             descendants: partitions.iter().map(descendant).collect(),
             partition_relations: partitions,
             ..Parent::default()
@@ -166,8 +167,13 @@ impl Facts {
             detached: self.detached.clone(),
             ..Candidates::default()
         };
+        let record = |copy: &StoredPolicy| Record {
+            stored: copy.clone(),
+            table_version: Some(TABLE_VERSION.into()),
+            former_names: BTreeSet::new(),
+        };
         let remembered = Remembered {
-            inboxes: self.copy.iter().cloned().collect(),
+            records: self.copy.iter().map(record).collect(),
             partitions: [(stored_policy().id, self.rows.clone())].into(),
             ..Remembered::default()
         };
@@ -539,19 +545,23 @@ fn filter_table() -> Relation {
     }
 }
 
-fn objects_of_every_inbox() -> OwnObjects {
+fn objects_of_every_inbox(range_column: &str) -> OwnObjects {
     OwnObjects {
         names: names(),
         functions: vec![
-            fixed_function(FixedFunction::CheckCtid),
-            fixed_function(FixedFunction::NoteChange),
+            fixed_function(FixedFunction::CheckCtid, range_column),
+            fixed_function(FixedFunction::NoteChange, range_column),
         ],
         ..OwnObjects::default()
     }
 }
 
-fn fixed_function(fixed: FixedFunction) -> Function {
-    let installed = fixed.marker();
+fn fixed_function(fixed: FixedFunction, range_column: &str) -> Function {
+    let installed = fixed.marker(&Parent {
+        name: name("inbox"),
+        range_column: Some(id(range_column)),
+        ..Parent::default()
+    });
     Function {
         name: fixed.name(&names()),
         comment: Some(marker::encode(&installed)),

@@ -14,6 +14,7 @@ mod docs;
 mod guard;
 mod harness;
 mod health;
+mod identity;
 mod interfaces;
 mod neighbours;
 mod operations;

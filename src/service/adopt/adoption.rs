@@ -25,7 +25,7 @@ use crate::{
     service::{
         error::{Error, Result},
         format,
-        inbox::Parent,
+        inbox::{Defect, Parent},
         inspect::check_layout,
         postgres::{Session, Store, catalog, retries, run_lock, store},
     },
@@ -43,7 +43,7 @@ impl Adoption {
     ///
     /// An adoption continues only with evidence that it does no harm:
     ///
-    /// 1. A table with rows needs a retention, so that no default deletes them.
+    /// 1. A table with rows needs a retention, given or inherited, so that no default deletes them.
     /// 2. No function, and no statement that is in use, may break.
     /// 3. The watch must see an insert, unless the table has never had a row or the operator has
     ///    switched the watch off. [`Self::apply`] checks that.
@@ -55,6 +55,7 @@ impl Adoption {
         }
 
         if self.request.settings.retention.is_none()
+            && !plan.inherits_retention
             && let Some(finding) = stored_rows::check_retention(session, &table).await?
         {
             plan.report.add([finding]);
@@ -262,7 +263,8 @@ impl Adoption {
 
     /// Whether a new table must take the name of this one, which can break the consumers.
     fn must_replace(&self, table: &Parent) -> bool {
-        check_layout(table, self.request.settings.partition_by).is_err()
+        let layout = check_layout(table, self.request.settings.partition_by);
+        layout.is_err_and(|defect| defect != Defect::UnknownKey)
     }
 
     /// How long to watch the consumers. `None` for not at all.
@@ -346,7 +348,8 @@ impl Adoption {
         baseline: &Baseline,
     ) -> Result<AdoptionPlan> {
         match check_layout(table, self.request.settings.partition_by) {
-            Ok(key) => manage::plan(&self.request, session, table, key).await,
+            Ok(key) => manage::plan(&self.request, session, table, Some(key)).await,
+            Err(Defect::UnknownKey) => manage::plan(&self.request, session, table, None).await,
             Err(defect) if defect.is_other_version() => Err(Error::refused(
                 format!("{}: {defect}", self.request.name),
                 "Run `inboxd status` to see the remedy",

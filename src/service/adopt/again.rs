@@ -38,7 +38,7 @@ fn has_accepted_keys(inbox: &Inbox) -> bool {
 /// The names and the values of the flags that restore a policy. The retention period, the removal
 /// delay and `on_expiry` are included even if they are defaults, because a variable could otherwise
 /// replace them with values that keep less.
-fn policy_flags(policy: &Policy) -> Vec<(&'static str, String)> {
+pub(super) fn policy_flags(policy: &Policy) -> Vec<(&'static str, String)> {
     let default = Policy::default();
 
     let mut flags = Vec::new();

@@ -10,7 +10,7 @@ use serde_json::Value;
 use crate::service::{
     error::Result,
     inbox::QualifiedName,
-    postgres::{Session, Sql, sql, sql_file},
+    postgres::{Session, Sql, catalog, sql, sql_file},
 };
 
 /// The statements that fail if the table has changed. The default has none, as a dry run needs,
@@ -27,12 +27,13 @@ pub(super) struct Baseline {
 impl Baseline {
     /// Must be called before any other fact for the step is read.
     pub(super) async fn read(session: &mut Session, table: &QualifiedName) -> Result<Self> {
+        let oid = catalog::table(session, table).await?.oid;
         let dependents = Comparison::new(table, sql_file!("catalog/dependents"));
         Ok(Self {
-            after_exclusive_lock: vec![dependents.require_unchanged_sql(session).await?],
+            after_exclusive_lock: vec![dependents.require_unchanged_sql(session, oid).await?],
             after_first_lock: vec![
                 Comparison::of_description(table)
-                    .require_unchanged_sql(session)
+                    .require_unchanged_sql(session, oid)
                     .await?,
             ],
         })
@@ -64,8 +65,9 @@ impl<'a> Comparison<'a> {
     }
 
     /// Reads the rows, and returns a statement that fails with a busy error once they differ.
-    async fn require_unchanged_sql(&self, session: &mut Session) -> Result<Sql> {
-        let input = [("table", self.table.quoted())];
+    /// It reads by `oid`, because the login role may not be allowed to look up the table's name.
+    async fn require_unchanged_sql(&self, session: &mut Session, oid: u32) -> Result<Sql> {
+        let input = [("table", oid.to_string())];
         let rows: Rows = session.read_prepared(self.query.clone(), &input).await?;
         self.require_sql(session, &rows.parts, sql!("serialization_failure"))
             .await

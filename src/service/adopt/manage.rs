@@ -1,5 +1,6 @@
 //! Plans the adoption of a table that already has the shape of an inbox, and stays in place. It is
-//! either a former inbox, or a table that the user has partitioned by UUIDv7 ids.
+//! a former inbox, a new parent or a copy of an inbox, or a table that the user has partitioned by
+//! UUIDv7 ids.
 
 use chrono::{DateTime, Utc};
 use uuid::Uuid;
@@ -8,6 +9,7 @@ use super::{
     AdoptionRequest,
     facts::Source,
     plan::{AdoptionPlan, check_control_schema, check_ids, plan_schema, require_usable_policy},
+    predecessor::{Predecessor, Standing},
     refusals,
     report::Report,
     step::AdoptionStep,
@@ -19,36 +21,40 @@ use crate::service::{
     inbox::{
         Bound, Day, Inbox, Key, Parent, Partition, Policy, Range, Relation, Settings, StoredPolicy,
     },
-    inspect::{inbox_with_same_functions, is_archive},
     plan::removal_at,
     postgres::{
-        Part, Session, catalog,
-        ddl::{comments, keep_while, schemas},
-        store::{self, inboxes},
+        Part, Session, Sql, catalog,
+        ddl::{comments, grants, keep_while, schemas, triggers},
+        sql,
+        store::inboxes,
     },
 };
 
+/// `key` is `None` if the table itself does not tell its message key.
 pub(super) async fn plan(
     request: &AdoptionRequest,
     session: &mut Session,
     table: &Parent,
-    key: Key,
+    key: Option<Key>,
 ) -> Result<AdoptionPlan> {
-    let key = key_of_partitioned(request, table, key)?;
     let server = catalog::server_state(session).await?;
+    let source = Source::read(session, table).await?;
     let mut report = Report::default();
     report.add(check_control_schema(session, table).await?);
-    let mut is_inbox = false;
-    if report.is_ready() && table.uses_our_objects() {
-        let remembered = store::remembered_if_present(session).await?;
-        let tables = catalog::tables(session, &[]).await?.tables;
-        let other = inbox_with_same_functions(table, &tables, &remembered, server.now);
-        report.add(other.map(refusals::explain_shared_functions));
-        is_inbox = table.is_managed() && !is_archive(table, &remembered, server.now);
+    if !report.is_ready() {
+        return Ok(AdoptionPlan::without_steps(report, &source));
     }
 
+    let standing = Standing::read(session, table).await?;
+    let predecessor = standing.predecessor.as_ref();
+    let Some(key) = key.or_else(|| Key::new(table, predecessor?.key())) else {
+        report.add([refusals::explain_unknown_key()]);
+        return Ok(AdoptionPlan::without_steps(report, &source));
+    };
+    let key = key_of_partitioned(request, table, key)?;
+
     // A plan that is ready and has no steps means that the table is an inbox already.
-    if is_inbox && report.is_ready() {
+    if standing.is_inbox {
         let change = table
             .stored_policy()
             .and_then(|stored| request.settings.pending_change(&stored.policy));
@@ -60,8 +66,14 @@ pub(super) async fn plan(
         });
     }
 
-    let source = Source::read(session, table).await?;
-    let mut inbox = describe_partitioned(request, table.clone(), key, server.now);
+    let mut inbox = describe_partitioned(request, table.clone(), key, predecessor, server.now);
+    if let Some(owner) = &standing.owner_of_functions {
+        report.add((!standing.is_lookalike).then(|| refusals::explain_shared_functions(owner)));
+        inbox.parent.objects = None;
+    }
+    if let Some(predecessor) = predecessor {
+        report.add(predecessor.check_condition(request, session, table).await?);
+    }
     report.add(refusals::check_owner(table));
     report.add(refusals::check_incoming_foreign_keys(&source));
     report.add(refusals::check_last_bound(table, server.now));
@@ -89,9 +101,10 @@ pub(super) async fn plan(
     }
     require_usable_policy(session, &inbox).await?;
     let mut steps = plan_schema(session, &inbox).await?;
-    steps.push(management_step(&inbox));
+    steps.push(management_step(request, &inbox, predecessor));
 
-    let mut consequences = vec![warnings::expiry_note(&inbox)];
+    let mut consequences = predecessor.map_or(Vec::new(), |it| it.consequences(&inbox));
+    consequences.push(warnings::expiry_note(&inbox));
     consequences.extend(first_removal_note(inbox.clone(), server.now));
     consequences.push("inboxd replaces any existing comments on the table's partitions.".into());
     Ok(AdoptionPlan {
@@ -99,6 +112,7 @@ pub(super) async fn plan(
         key: inbox.key.names(),
         bytes: source.bytes,
         consequences,
+        inherits_retention: predecessor.is_some_and(|it| it.policy().retention.is_some()),
         steps,
         ..AdoptionPlan::default()
     })
@@ -137,7 +151,7 @@ fn key_of_partitioned(request: &AdoptionRequest, table: &Parent, found: Key) -> 
         if wanted.is_same(&found) {
             return Ok(found);
         }
-        let can_choose = !table.is_guarded() && !table.is_managed();
+        let can_choose = !table.is_guarded() && !table.has_our_comments();
         let existing = Key::unique_keys_with_id(table)
             .into_iter()
             .find(|key| key.is_same(&wanted));
@@ -159,13 +173,14 @@ fn describe_partitioned(
     request: &AdoptionRequest,
     table: Parent,
     key: Key,
+    predecessor: Option<&Predecessor>,
     now: DateTime<Utc>,
 ) -> Inbox {
-    // The default retention could drop existing partitions that were meant to be kept for longer.
-    let policy = if table.partition_relations.is_empty() {
-        Policy::default()
-    } else {
-        Policy::unknown()
+    let policy = match predecessor {
+        Some(predecessor) => predecessor.policy(),
+        None if table.partition_relations.is_empty() => Policy::default(),
+        // The default retention could drop partitions that were meant to be kept for longer.
+        None => Policy::unknown(),
     };
     let mut stored = StoredPolicy::new(Uuid::new_v4(), request.name.clone(), policy);
     stored.other_keys = key.count_other_keys(&table);
@@ -186,27 +201,55 @@ fn describe_partitioned(
 }
 
 /// The step that stores the policy of an inbox, and marks its partitions as ours.
-fn management_step(inbox: &Inbox) -> AdoptionStep {
-    let mut statements = comments::store_policy_sql(inbox);
+fn management_step(
+    request: &AdoptionRequest,
+    inbox: &Inbox,
+    predecessor: Option<&Predecessor>,
+) -> AdoptionStep {
+    const TITLE: &str = "start managing the table and its partitions";
+    let table = &inbox.parent;
+    let mut statements = predecessor.map_or(Vec::new(), Predecessor::retire_sql);
     statements.extend(keep_while::compile_sql(
         inbox,
         inbox.policy().keep_while.as_deref(),
     ));
-    for partition in &inbox.parent.partition_relations {
-        // A default partition has no range. It is not a daily one, so it stays the user's.
-        if partition.range().is_some() {
+    for partition in &table.partition_relations {
+        // A default partition has no range, and stays the user's. A marker may have holds.
+        if partition.range().is_some() && partition.marker().is_none() {
             statements.push(comments::mark_sql(&partition.name));
         }
     }
-    // The policy has a new id, so `save` would not replace an earlier inbox of this name.
-    statements.push(inboxes::delete_sql(inbox.name()));
-    statements.push(inboxes::save_sql(&inbox.stored));
+    // A table from `create table … (like …)` has the roles in its comment, but not their grants.
+    for role in table.stored_consumer_roles() {
+        if inbox.policy().consumer_roles.contains(&role) {
+            statements.push(grants::grant_to_consumer_sql(&table.name, &role));
+        }
+    }
+    statements.push(inboxes::save_sql(inbox));
 
-    AdoptionStep::online(
-        "start managing the table and its partitions",
-        &inbox.parent,
-        Part::Transaction(statements),
-    )
+    let mut last = comments::store_policy_sql(inbox);
+    if table.objects.is_none() && table.takes_triggers() {
+        statements.insert(0, schemas::take_names_sql(inbox));
+        last.extend(use_own_functions_sql(inbox));
+    } else if !predecessor.is_some_and(Predecessor::is_replaced) {
+        statements.extend(last);
+        return AdoptionStep::online(TITLE, table, Part::Transaction(statements));
+    }
+    AdoptionStep::exclusive(TITLE, table, request.lock_timeout, statements, last)
+}
+
+/// Makes the table's triggers call functions of its own, which takes their names. A copy loses the
+/// guard of its original, and the run that follows installs its own.
+fn use_own_functions_sql(inbox: &Inbox) -> Vec<Sql> {
+    let table = inbox.name();
+    let mut statements = Vec::new();
+    for trigger in inbox.parent.triggers.iter().filter(|it| it.has_our_name()) {
+        let name = &trigger.name;
+        statements.push(sql!("drop trigger {name} on {table}", name, table));
+    }
+    statements.extend(triggers::create_change_function_sql(inbox));
+    statements.extend(triggers::create_ctid_check_sql(inbox));
+    statements
 }
 
 /// Returns the start of the newest unbroken series of partitions, which is where the last gap ends.

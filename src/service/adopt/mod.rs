@@ -14,6 +14,7 @@ mod forecast;
 mod manage;
 mod memory;
 mod plan;
+mod predecessor;
 mod refusals;
 mod replace;
 mod report;

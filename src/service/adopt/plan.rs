@@ -34,6 +34,9 @@ pub(crate) struct AdoptionPlan {
     pub(crate) watch: Option<String>,
     #[serde(skip)]
     pub(crate) is_watched: bool,
+    /// Whether the table inherits a retention period, so that the operator need not give one.
+    #[serde(skip)]
+    pub(crate) inherits_retention: bool,
     /// `None` if the table is refused or stays in place, or if its retention is missing.
     pub(crate) forecast: Option<Forecast>,
     /// `None` if the table is refused, or has partitions already.

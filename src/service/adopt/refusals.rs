@@ -7,9 +7,11 @@ use super::{
     report::Finding,
 };
 use crate::service::{
+    error::Error,
     format,
     inbox::{
-        DAY_COLUMN, Defect, Identifier, Inbox, Key, Parent, PartitionBy, Settings, TableObject,
+        DAY_COLUMN, Defect, Identifier, Inbox, Key, Parent, PartitionBy, QualifiedName, Settings,
+        TableObject,
     },
     inspect,
     postgres::{Sql, remedy_sql, sql},
@@ -474,7 +476,7 @@ pub(super) fn check_last_bound(table: &Parent, now: DateTime<Utc>) -> Option<Fin
 /// Refuses to replace a present or former UUIDv7 inbox. Its triggers and partitions have the names
 /// that the new inbox needs.
 pub(super) fn check_uuidv7_inbox(table: &Parent) -> Option<Finding> {
-    let is_ours = table.is_managed() || table.objects.is_some();
+    let is_ours = table.has_our_comments() || table.objects.is_some();
     (is_ours && table.partition_by() == Some(PartitionBy::MessageId)).then(|| {
         Finding::refusal(
             "the table is or was a UUIDv7 inbox, and cannot be partitioned in another way",
@@ -483,19 +485,37 @@ pub(super) fn check_uuidv7_inbox(table: &Parent) -> Option<Finding> {
     })
 }
 
-/// Refuses an archive or a copy of an inbox. A run would rewrite their common functions for it.
-pub(super) fn explain_shared_functions(inbox: &Parent) -> Finding {
-    let name = &inbox.name;
+/// Refuses an archive of an inbox's past days, whose partitions an adoption would let expire.
+pub(super) fn explain_shared_functions(inbox: &QualifiedName) -> Finding {
     Finding::refusal(
         format!(
-            "the triggers of the table or of its partitions call the functions of {name}, and \
+            "the triggers of the table or of its partitions call the functions of {inbox}, and \
              two inboxes cannot share them"
         ),
         format!(
             "An archive or a copy needs no adoption, and inboxd leaves it alone. To create a \
              second inbox, run `inboxd init --inbox NAME`. If consumers use this table by \
-             mistake, rename or drop it, and give its name to {name}"
+             mistake, rename or drop it, and give its name to {inbox}"
         ),
+    )
+}
+
+pub(super) fn explain_unknown_key() -> Finding {
+    Finding::refusal(
+        "the table is partitioned by a column inbox_day, but has no message key that inboxd knows",
+        "If it has been an inbox, restore the message key's columns and the trigger inboxd_key \
+         from a backup. Otherwise rename the column",
+    )
+}
+
+/// Refuses to continue an interrupted adoption, whose function the inbox can no longer have.
+pub(super) fn explain_lost_names(error: &Error, undo: &Command) -> Finding {
+    Finding::refusal(
+        format!(
+            "the interrupted adoption cannot be continued, because {}",
+            error.message
+        ),
+        format!("Run {undo} to remove the column inbox_day, and then adopt the table again"),
     )
 }
 

@@ -10,6 +10,7 @@ use super::{
     facts::{Definitions, Source},
     forecast::Forecast,
     plan::{AdoptionPlan, check_control_schema, check_ids, plan_schema, require_usable_policy},
+    predecessor::{Predecessor, Standing},
     refusals,
     report::{Finding, Readiness, Report},
     standby, stored_rows,
@@ -19,7 +20,7 @@ use super::{
     warnings, worth,
 };
 use crate::service::{
-    error::Result,
+    error::{ErrorKind, Result},
     inbox::{
         Day, Inbox, Key, Parent, PartitionBy, Policy, ReplicaIdentity, Settings, StoredPolicy,
     },
@@ -45,9 +46,28 @@ pub(super) async fn plan(
     };
 
     let settings = new_inbox_settings(request, table, &source);
-    let mut inbox = describe_new_inbox(request, table, &source, key, &settings);
+    // An inbox that still exists can only be replaced by a table that stays in place.
+    let predecessor = Standing::read(session, table).await?.predecessor;
+    let predecessor = predecessor.as_ref().filter(|it| !it.is_replaced());
+    let policy = predecessor.map_or_else(Policy::default, Predecessor::policy);
+    let mut inbox = describe_new_inbox(table, &source, key, policy, &settings);
     let other_planned_inboxes = &[];
-    schemas::choose(session, &mut inbox, &settings, other_planned_inboxes).await?;
+    match schemas::choose(session, &mut inbox, &settings, other_planned_inboxes).await {
+        Err(error) if error.kind == ErrorKind::Refused && source.progress.is_some() => {
+            report.add([refusals::explain_lost_names(
+                &error,
+                &request.undo_command(),
+            )]);
+        }
+        result => result?,
+    }
+    if let Some(predecessor) = predecessor {
+        let finding = predecessor.check_condition(request, session, table).await?;
+        if finding.is_some() {
+            report.add(finding);
+            return Ok(AdoptionPlan::without_steps(report, &source));
+        }
+    }
     report.add(check_ids(session, &inbox).await?);
     report.add(refusals::check_partition_names(&inbox, &source));
     if report.readiness == Readiness::Refused {
@@ -63,6 +83,7 @@ pub(super) async fn plan(
         inbox: &inbox,
         source: &source,
         baseline,
+        retire_predecessor_sql: predecessor.map_or(Vec::new(), Predecessor::retire_sql),
         definitions: Definitions::read(session, table).await?,
         record_original_sql: original.record_sql(&table.name),
         // Only the first step chooses the day, so the later ones need not read the table.
@@ -75,13 +96,16 @@ pub(super) async fn plan(
     add_warnings_and_notes(request, &mut report, &inbox, &source, &server);
     report.notes.extend(wraparound_notes(session, &inbox).await);
     let usage = Usage::read(session, table).await?;
+    let mut consequences = predecessor.map_or(Vec::new(), |it| it.consequences(&inbox));
+    consequences.extend(warnings::consequences(&inbox));
 
     Ok(AdoptionPlan {
         report,
         key: inbox.key.names(),
         bytes: source.bytes,
         consumer_change: warnings::consumer_change(&inbox),
-        consequences: warnings::consequences(&inbox),
+        consequences,
+        inherits_retention: predecessor.is_some_and(|it| it.policy().retention.is_some()),
         watch: None,
         is_watched: false,
         forecast: Forecast::new(&switch.resulting_inbox(), source.bytes, &usage, server.now),
@@ -158,19 +182,20 @@ fn new_inbox_settings(request: &AdoptionRequest, table: &Parent, source: &Source
 
 /// The inbox as it will be, with the old table as its only partition.
 fn describe_new_inbox(
-    request: &AdoptionRequest,
     table: &Parent,
     source: &Source,
     key: Key,
+    policy: Policy,
     settings: &Settings,
 ) -> Inbox {
-    let stored = StoredPolicy::new(Uuid::new_v4(), request.name.clone(), Policy::default());
+    let stored = StoredPolicy::new(Uuid::new_v4(), table.name.clone(), policy);
     let parent = Parent {
         // The new table starts without the old one's partitioning and unique keys.
         objects: None,
         range_column: None,
         unique_indexes: Vec::new(),
         partition_relations: Vec::new(),
+        table_version: String::new(),
         ..table.clone()
     };
     let mut inbox = Inbox::planned(parent, key, stored, settings);

@@ -18,7 +18,7 @@ use crate::service::{
     plan::Target,
     postgres::{
         Part, Sql,
-        ddl::{alter, comments, grants, keep_while, partitions, triggers},
+        ddl::{alter, comments, grants, keep_while, partitions, schemas, triggers},
         guard, sql, sql_file,
         store::inboxes,
     },
@@ -34,6 +34,7 @@ pub(super) struct Switch<'a> {
     pub(super) inbox: &'a Inbox,
     pub(super) source: &'a Source,
     pub(super) baseline: &'a Baseline,
+    pub(super) retire_predecessor_sql: Vec<Sql>,
     pub(super) definitions: Definitions,
     /// The statement that records what an undo needs to know about the table.
     pub(super) record_original_sql: Sql,
@@ -174,7 +175,7 @@ impl Switch<'_> {
             "add the column inbox_day",
             self.table,
             self.lock_timeout,
-            vec![function],
+            vec![schemas::take_names_sql(self.inbox), function],
             vec![add],
         )
     }
@@ -198,8 +199,9 @@ impl Switch<'_> {
         let old = inbox.object_names().adopted();
 
         let mut before = self.baseline.after_first_lock.clone();
-        before.push(inboxes::delete_sql(inbox.name()));
-        before.push(inboxes::save_sql(&inbox.stored));
+        before.push(schemas::take_names_sql(inbox));
+        before.extend(self.retire_predecessor_sql.clone());
+        before.push(inboxes::save_sql(inbox));
         before.extend(triggers::create_change_function_sql(inbox));
         if self.is_guarded() {
             before.extend(guard::create_sql(inbox, self.first_open_day()));

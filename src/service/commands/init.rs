@@ -84,14 +84,15 @@ async fn apply_setup(session: &mut Session, setup: &Setup) -> Result<()> {
 async fn record_creation(session: &mut Session, context: &Context, inbox: &Inbox) -> Result<()> {
     let name = inbox.name();
     let event = context.event_sql(Some(name), format!("init {name}"));
-    store::write(session, vec![inboxes::save_sql(&inbox.stored), event]).await
+    store::write(session, vec![inboxes::save_sql(inbox), event]).await
 }
 
 /// Plans the setup of existing and configured inboxes, or of `public.inbox` if there are none. It
 /// skips an existing inbox if this session cannot `set role` to its owner.
 pub(crate) async fn plan(session: &mut Session, context: &Context) -> Result<Vec<Setup>> {
     let today = catalog::today(session).await?;
-    let own_inboxes = control_schema::own_inboxes(session).await?;
+    let own_inboxes = control_schema::own_tables(session).await?.inboxes;
+    let own_inboxes: Vec<_> = own_inboxes.into_iter().map(|it| it.0.name).collect();
     let mut context = context.clone();
     let has_no_inbox = context.scope.named_tables().is_empty() && own_inboxes.is_empty();
     if has_no_inbox && !is_default_handed_back(session).await? {
@@ -111,8 +112,7 @@ pub(crate) async fn plan(session: &mut Session, context: &Context) -> Result<Vec
         if scope.named_tables().contains(&table.name) {
             require_missing(table)?;
             let settings = scope.settings_for(&table.name);
-            let mut inbox =
-                describe_new_inbox(session, &table.name, &settings, &found, today).await?;
+            let mut inbox = describe_new_inbox(session, table, &settings, today).await?;
             schemas::choose(session, &mut inbox, &settings, &partition_prefixes(&setups)).await?;
             setups.push(plan_creation(session, inbox, &settings, today).await?);
         }
@@ -140,7 +140,7 @@ pub(crate) async fn has_control_schema(session: &mut Session) -> Result<bool> {
 async fn find_inboxes(
     session: &mut Session,
     context: &Context,
-    own_inboxes: Vec<Parent>,
+    own_inboxes: Vec<QualifiedName>,
 ) -> Result<Discovered> {
     let all_inboxes = None;
     let context = context.clone().limited_to(all_inboxes);
@@ -148,10 +148,11 @@ async fn find_inboxes(
         Ok(observation) => Ok(Discovered {
             inboxes: observation.inboxes,
             unusable_tables: observation.unusable_tables,
+            ..Discovered::default()
         }),
         Err(error) if error.kind == ErrorKind::NotInitialized => {
             let mut names = context.scope.named_tables();
-            names.extend(own_inboxes.into_iter().map(|table| table.name));
+            names.extend(own_inboxes);
             let now = catalog::server_state(session).await?.now;
             let candidates = catalog::tables(session, &names).await?;
             let nothing_stored = Remembered::default();
@@ -256,15 +257,17 @@ fn partition_prefixes(setups: &[Setup]) -> Vec<QualifiedName> {
 /// as lost.
 async fn describe_new_inbox(
     session: &mut Session,
-    name: &QualifiedName,
+    missing: &UnusableTable,
     settings: &Settings,
-    found: &Discovered,
     today: Day,
 ) -> Result<Inbox> {
-    let dropped = policy_of_dropped(session, name, &found.inboxes).await?;
+    let name = &missing.name;
+    let dropped = missing.record.clone();
     let was_dropped = dropped.is_some();
-    let stored = dropped
+    let mut stored = dropped
         .unwrap_or_else(|| StoredPolicy::new(Uuid::new_v4(), name.clone(), Policy::default()));
+    // Do not grant privileges to roles from the record, because other roles can edit it.
+    stored.policy.consumer_roles.clear();
     let owner = choose_owner(session, name).await?;
 
     let mut inbox = Inbox::with_default_table(stored, settings, owner);
@@ -278,25 +281,6 @@ async fn describe_new_inbox(
             .push(Partition::gone(partition, today.into()));
     }
     Ok(inbox)
-}
-
-/// Returns the stored copy of the policy of a dropped inbox with this name, if there is one. The
-/// result has no consumer roles.
-async fn policy_of_dropped(
-    session: &mut Session,
-    name: &QualifiedName,
-    existing: &[Inbox],
-) -> Result<Option<StoredPolicy>> {
-    let copies = store::remembered_if_present(session).await?.inboxes;
-    let is_dropped = |copy: &StoredPolicy| {
-        copy.table == *name && existing.iter().all(|inbox| inbox.stored.id != copy.id)
-    };
-    let mut dropped = copies.into_iter().find(is_dropped);
-    if let Some(copy) = &mut dropped {
-        // Do not grant privileges to roles from the copy, because other roles can edit it.
-        copy.policy.consumer_roles.clear();
-    }
-    Ok(dropped)
 }
 
 /// Chooses the owner of a new inbox. It prefers the owner of the schema `inboxd` to the connected

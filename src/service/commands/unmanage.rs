@@ -1,7 +1,8 @@
 //! `inboxd unmanage`: stops maintaining an inbox. Duplicates are still refused. Once the partitions
 //! are used up, the last one takes all new messages, except that a UUIDv7 inbox rejects them.
 //!
-//! If the inbox was dropped, the command also drops the objects that it has left.
+//! The command also gives up a table that only looks like an inbox. If the inbox was dropped, it
+//! drops the objects that the inbox has left.
 
 use chrono::{DateTime, Utc};
 use serde::Serialize;
@@ -11,13 +12,14 @@ use crate::service::{
     adopt::adopt_again,
     error::{Error, Result},
     format,
-    inbox::{Defect, Inbox, Parent, QualifiedName},
+    inbox::{Defect, Inbox, Likeness, Parent, QualifiedName, Stage},
     inspect::UnusableTable,
+    plan::Action,
     postgres::{
         Session, Sql, Store, catalog,
         ddl::comments,
         guard::leftovers::{self, Leftover},
-        run_lock,
+        run_lock, steps,
         store::{self, inboxes},
     },
     run::{Context, command::Command},
@@ -40,14 +42,26 @@ pub(crate) struct Unmanaged {
 pub(crate) async fn unmanage(context: &Context) -> Result<Unmanaged> {
     let mut session = context.database.connect().await?;
     run_lock::acquire(&mut session).await?;
-    let observation = context.observe(&mut session).await?;
+    let mut observation = context.observe(&mut session).await?;
 
     // The observation is limited to the scope, so an unusable table in it is the named one.
     let unusable = observation.unusable_tables.first();
     if let Some(name) = &context.scope.only
+        && observation.inboxes.is_empty()
+        && unusable.is_none_or(|table| !table.is_inbox)
         && let Some(unmanaged) = clean_up(&mut session, context, name, unusable).await?
     {
         return Ok(unmanaged);
+    }
+
+    // No run will repair the guard later, and after a rename it fails every insert.
+    if let [inbox] = observation.inboxes.as_slice()
+        && inbox.guard_defects().next().is_some()
+    {
+        steps::apply(&mut session, &Action::RepairGuard, inbox)
+            .await
+            .map_err(|error| error.context("could not repair the guard trigger first"))?;
+        observation = context.observe(&mut session).await?;
     }
 
     let now = observation.now;
@@ -74,13 +88,14 @@ pub(crate) async fn unmanage(context: &Context) -> Result<Unmanaged> {
         dropped: Vec::new(),
     };
     let mut statements = remove_comments_sql(&inbox);
-    statements.extend(unregister_sql(context, &unmanaged));
+    statements.push(inboxes::delete_sql(inbox.stored.id));
+    statements.push(event_sql(context, &unmanaged));
     session.execute_as(&inbox.parent.owner, statements).await?;
     Ok(unmanaged)
 }
 
-/// Deletes the record of a table that is gone or is no longer an inbox, and drops what a former
-/// inbox of this name has left. `None` if there was nothing to do.
+/// Ends the report of a table that is gone or is not an inbox, and drops what a former inbox of
+/// this name has left. `None` if there was nothing to do.
 async fn clean_up(
     session: &mut Session,
     context: &Context,
@@ -93,16 +108,19 @@ async fn clean_up(
         ..Unmanaged::default()
     };
 
-    // The record goes first, so that an obstacle to the drop cannot keep the status failing.
-    let has_record = unusable.is_some_and(|it| {
-        let is_recorded_copy = it.defect == Defect::NotManaged && it.former_policy.is_some();
-        is_recorded_copy || !table.as_ref().is_some_and(Parent::is_managed)
-    });
-    if has_record {
-        store::write(session, unregister_sql(context, &unmanaged)).await?;
+    // The report ends first, so that an obstacle to the drop cannot keep the status failing.
+    let is_reported = unusable.is_some();
+    if let Some(unusable) = unusable {
+        let mut records = forget_sql(session, context, unusable).await?;
+        records.push(event_sql(context, &unmanaged));
+        if let Some(table) = table.as_ref().filter(|table| table.has_our_comments()) {
+            let comments = comments::remove_all_sql(table);
+            session.execute_as(&table.owner, comments).await?;
+        }
+        store::write(session, records).await?;
     }
     if table.as_ref().is_some_and(Parent::uses_our_objects) {
-        return Ok(has_record.then_some(unmanaged));
+        return Ok(is_reported.then_some(unmanaged));
     }
 
     unmanaged.dropped = leftovers::drop_all(session, name)
@@ -112,27 +130,50 @@ async fn clean_up(
     // The registration keeps a second consumer away from a table that still takes inserts.
     let had_consumer = table.is_none() && store.delete_consumer(name).await?;
     if unmanaged.dropped.is_empty() {
-        return Ok((has_record || had_consumer).then_some(unmanaged));
+        return Ok((is_reported || had_consumer).then_some(unmanaged));
     }
     let event = context.event_sql(Some(name), format!("drop the objects that {name} has left"));
     store.write(vec![event]).await?;
     Ok(Some(unmanaged))
 }
 
-/// The statements that remove inboxd's comments from the partitions and from the table.
+/// The statements that delete the record with a table's name, and that make a renamed inbox forget
+/// that name.
+async fn forget_sql(
+    session: &mut Session,
+    context: &Context,
+    table: &UnusableTable,
+) -> Result<Vec<Sql>> {
+    let record = table.record.iter();
+    let mut statements: Vec<Sql> = record.map(|it| inboxes::delete_sql(it.id)).collect();
+    if matches!(
+        table.defect,
+        Defect::Lookalike(Likeness::FormerName(_) | Likeness::PresentDays)
+    ) {
+        let all_inboxes = context.clone().limited_to(None);
+        for mut inbox in all_inboxes.observe(session).await?.inboxes {
+            if inbox.former_names.remove(&table.name) {
+                statements.push(inboxes::save_sql(&inbox));
+            }
+        }
+    }
+    Ok(statements)
+}
+
+/// The statements that remove inboxd's comments from the table, and from all of its partitions.
 fn remove_comments_sql(inbox: &Inbox) -> Vec<Sql> {
-    let mut statements: Vec<Sql> = inbox
-        .partitions
-        .iter()
-        .filter(|partition| partition.marker.is_some())
-        .map(|partition| comments::unmark_sql(&partition.name))
-        .collect();
-    statements.push(comments::remove_policy_sql(&inbox.parent));
+    let mut statements = comments::remove_all_sql(&inbox.parent);
+    for partition in &inbox.partitions {
+        if matches!(partition.stage, Stage::Detached(_)) {
+            let comment = partition.comment.as_deref();
+            statements.extend(comments::remove_marker_sql(&partition.name, comment));
+        }
+    }
     statements
 }
 
-/// The statements that delete the inbox from the schema `inboxd`, and record that in the history.
-fn unregister_sql(context: &Context, unmanaged: &Unmanaged) -> Vec<Sql> {
+/// The statement that records the command in the history.
+fn event_sql(context: &Context, unmanaged: &Unmanaged) -> Sql {
     let name = &unmanaged.inbox;
     let mut description = format!("unmanage {name}");
     if let Some(from) = unmanaged.inserts_fail_from {
@@ -144,8 +185,5 @@ fn unregister_sql(context: &Context, unmanaged: &Unmanaged) -> Vec<Sql> {
     if let Some(command) = &unmanaged.adopt_again {
         description += &format!(". To adopt it again, run `{command}`");
     }
-    vec![
-        inboxes::delete_sql(name),
-        context.event_sql(Some(name), description),
-    ]
+    context.event_sql(Some(name), description)
 }

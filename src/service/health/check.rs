@@ -176,7 +176,7 @@ impl Checker {
     async fn recognise_new_database(&mut self, mut error: Error) -> Error {
         if error.kind == ErrorKind::NotInitialized
             && let Ok(found) = catalog::tables(&mut self.session, &[]).await
-            && !found.tables.iter().any(Parent::is_managed)
+            && !found.tables.iter().any(Parent::has_our_comments)
         {
             error.kind = ErrorKind::NewDatabase;
         }
@@ -193,7 +193,13 @@ impl Checker {
     ) -> Result<Observation> {
         let scope = &context.scope;
         let server = catalog::server_state(&mut self.session).await?;
-        let catalog = catalog::version(&mut self.session, &scope.named_tables()).await?;
+        let mut names = scope.named_tables();
+        names.extend(
+            self.cache
+                .iter()
+                .flat_map(|it| it.metadata.former_names().cloned()),
+        );
+        let catalog = catalog::version(&mut self.session, &names).await?;
         let version = Version {
             catalog,
             last_run_id,

@@ -12,7 +12,8 @@ use super::{Problem, ProblemKind as Kind, Status};
 use crate::service::{
     format,
     inbox::{
-        Defect, Identifier, Inbox, LostAccess, MissingAccess, Policy, QualifiedName, TableObject,
+        Defect, Identifier, Inbox, Likeness, LostAccess, MissingAccess, Policy, QualifiedName,
+        TableObject,
     },
     inspect::{SubscriberRisk, UnusableTable},
     postgres::{Sql, remedy_sql},
@@ -46,10 +47,10 @@ pub(crate) fn problem_with_former_policy(table: &UnusableTable, inboxd: &Command
             | Defect::TakenOverByCitus(_)
     );
     if needs_adoption
-        && let Some(policy) = &table.former_policy
+        && let Some(record) = &table.record
         && let Some(remedy) = &mut problem.remedy
     {
-        *remedy += &format!(" {}", describe_former_policy(&table.name, policy));
+        *remedy += &format!(" {}", describe_former_policy(&table.name, &record.policy));
     }
     problem
 }
@@ -61,9 +62,7 @@ fn describe_former_policy(inbox: &QualifiedName, policy: &Policy) -> String {
         .retention
         .map_or("unknown".into(), format::duration_argument);
     let keep_while = match policy.keep_while {
-        Some(_) => {
-            "It also had a keep_while condition, which you must supply again with --keep-while"
-        }
+        Some(_) => "It also had a keep_while condition",
         None => "It had no keep_while condition",
     };
     format!(
@@ -79,7 +78,9 @@ fn severity_and_kind(defect: &Defect) -> (Status, Kind) {
 
     match defect {
         Defect::NoTable => (Failing, Kind::MissingTable),
+        Defect::Lookalike(Likeness::Copy) => (Warning, Kind::UnusableTable),
         Defect::NotManaged
+        | Defect::Lookalike(_)
         | Defect::Unreadable(_)
         | Defect::OtherPartitionKey(_)
         | Defect::UnknownKey
@@ -125,6 +126,10 @@ fn consequence(defect: &Defect) -> String {
         | Defect::OldVersion { .. }
         | Defect::NewerVersion => {
             "inboxd does not maintain this table: it neither creates nor removes partitions."
+        }
+        Defect::Lookalike(_) => {
+            "inboxd leaves this table alone. If consumers use it, their inserts can fail, and \
+             messages can be processed twice."
         }
         Defect::TakenOverByCitus(_) => {
             "The guard trigger checks each insert for a duplicate in other partitions. Because it \
@@ -244,7 +249,7 @@ fn remedy(defect: &Defect, inbox: &QualifiedName, inboxd: &Command) -> Option<St
             "If the table was renamed, restore its old name, or change the name in inboxd's \
              settings. To create the table with the default columns, run {}, with the same \
              --partition-by and --consumer-roles as before. If it needs other columns, create it \
-             yourself, and adopt it with its former policy. Do not unmanage a table that may be \
+             yourself, and adopt it. Both commands keep its former policy. Do not unmanage a table that may be \
              restored: that drops the inbox's functions, which a dump of the table alone needs. \
              If the table was dropped for good, {UNCONFIGURE}, and run {unmanage}.",
             inboxd.with("init").with_inbox(inbox)
@@ -252,10 +257,21 @@ fn remedy(defect: &Defect, inbox: &QualifiedName, inboxd: &Command) -> Option<St
         Defect::NotManaged | Defect::OtherPartitionKey(_) => format!(
             "Correct inboxd's settings, or run {} to check whether the table can be converted into \
              an inbox. If it was created anew, by hand or by a tool such as Citus's \
-             alter_distributed_table, adopt it with its former policy and restore its retention \
-             holds. If the table is meant to be an ordinary table, {UNCONFIGURE}, and run \
-             {unmanage}. A copy that has an inbox's former name must be renamed or dropped.",
+             alter_distributed_table, adopt it and restore its retention holds. If the table is \
+             meant to be an ordinary table, {UNCONFIGURE}, and run {unmanage}.",
             inboxd.with("adopt --dry-run").with_inbox(inbox)
+        ),
+        Defect::Lookalike(Likeness::FormerName(renamed)) => format!(
+            "If consumers use this table by mistake, rename it, and give its name back to \
+             {renamed}. If no consumer uses it, run {unmanage} to end this report. To make it an \
+             inbox of its own, begin with {}.",
+            inboxd.with("adopt --dry-run").with_inbox(inbox)
+        ),
+        Defect::Lookalike(Likeness::PresentDays | Likeness::Copy) => format!(
+            "If it is an archive or a copy that no consumer uses, run {unmanage}, which removes \
+             only inboxd's comments from it. If consumers use it, run {}. It then becomes an inbox \
+             with the former policy, and its old partitions expire.",
+            inboxd.with("adopt").with_inbox(inbox)
         ),
         Defect::Unreadable(_) => {
             "Revert the last migration of this table, and report the error as a bug in inboxd."

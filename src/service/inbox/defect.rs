@@ -15,6 +15,8 @@ pub(crate) enum Defect {
     NoTable,
     #[error("the table is not an inbox")]
     NotManaged,
+    #[error("the table is not an inbox, but {0}")]
+    Lookalike(Likeness),
     #[error("the table's definition cannot be read: {0}")]
     Unreadable(String),
     #[error("the inbox's functions were installed by a newer version of inboxd")]
@@ -117,6 +119,7 @@ impl Defect {
 
             Self::NoTable
             | Self::NotManaged
+            | Self::Lookalike(_)
             | Self::Unreadable(_)
             | Self::NewerVersion
             | Self::OldVersion { .. }
@@ -144,6 +147,17 @@ impl Defect {
             | Self::HarmfulSetting { .. } => false,
         }
     }
+}
+
+/// Why consumers may use a table as an inbox, although it is none.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub(crate) enum Likeness {
+    #[error("has taken the newest partitions of one")]
+    PresentDays,
+    #[error("has a former name of the inbox {0}")]
+    FormerName(QualifiedName),
+    #[error("is a copy of one")]
+    Copy,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]

@@ -1,6 +1,6 @@
 //! An inbox at one moment: its table, its policy, its partitions, its guard and its defects.
 
-use std::time::Duration;
+use std::{collections::BTreeSet, time::Duration};
 
 use chrono::{DateTime, TimeDelta, Utc};
 
@@ -19,6 +19,8 @@ pub(crate) struct Inbox {
     pub(crate) key: Key,
     /// The stored policy with its bookkeeping brought up to date. The next run stores the result.
     pub(crate) stored: StoredPolicy,
+    /// The names that the inbox had before, and that consumers may still use.
+    pub(crate) former_names: BTreeSet<QualifiedName>,
     /// What the configuration of this process keeps, whatever the stored policy says.
     pub(crate) configured: Safeguards,
     /// The setting `schedule.lock_timeout` of this process. `None` for the default.
@@ -57,6 +59,7 @@ impl Inbox {
             partition_by,
             key,
             stored,
+            former_names: BTreeSet::new(),
             configured: Safeguards::default(),
             lock_timeout: None,
             partitions: Vec::new(),

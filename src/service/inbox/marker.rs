@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use serde_json::Value;
 
-use super::Day;
+use super::{Day, QualifiedName};
 
 /// Every comment that inboxd writes starts with this text. Most partitions have only this text.
 pub(crate) const MARKER: &str = "Managed by inboxd";
@@ -20,8 +20,9 @@ pub(crate) const VERSION: u32 = 3;
 const OLDEST_VERSION: u32 = 3;
 
 /// The revision of the functions that inboxd installs for an inbox. Raise it whenever their SQL
-/// changes. A run replaces the functions of an older revision, and refuses those of a newer one.
-pub(crate) const REVISION: u32 = 3;
+/// or their comments change. A run replaces the functions of an older revision, and refuses those
+/// of a newer one.
+pub(crate) const REVISION: u32 = 4;
 
 /// Formats state as one line of an SQL comment: `Managed by inboxd: {JSON}`.
 pub(crate) fn encode(state: &impl Serialize) -> String {
@@ -94,6 +95,9 @@ pub(crate) struct FunctionMarker {
     pub(crate) revision: u32,
     /// See `inspect/functions.rs`.
     pub(crate) checksum: String,
+    /// The UUIDv7 inbox to which the function belongs. Any other inbox has its name in its guard.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) table: Option<QualifiedName>,
 }
 
 /// The comment of a partition that inboxd has created or adopted. The guard's sequence and filter

@@ -28,7 +28,7 @@ mod wraparound;
 pub(crate) use self::{
     attachments::NewAttachments,
     day::Day,
-    defect::{Defect, GuardDefect, LostAccess, MissingAccess},
+    defect::{Defect, GuardDefect, Likeness, LostAccess, MissingAccess},
     doubled::Doubled,
     expiry::{Expiry, GracePeriod, Stuck},
     facts::{

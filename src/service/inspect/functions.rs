@@ -5,6 +5,7 @@
 
 use sha2::{Digest, Sha256};
 
+use super::guard_defects::is_signature_of;
 use crate::service::inbox::{
     Function, FunctionMarker, GuardState, ObjectNames, OpenDays, OwnObjects, Parent, QualifiedName,
     marker::{self, REVISION},
@@ -38,8 +39,8 @@ impl FixedFunction {
         }
     }
 
-    /// The comment with which this program installs the function.
-    pub(crate) fn marker(self) -> FunctionMarker {
+    /// The comment with which this program installs the function for a table.
+    pub(crate) fn marker(self, table: &Parent) -> FunctionMarker {
         let attributes = match self {
             Self::KeepKey => "volatile search_path=pg_catalog, pg_temp",
             Self::CheckCtid => "volatile",
@@ -48,15 +49,16 @@ impl FixedFunction {
         FunctionMarker {
             revision: REVISION,
             checksum: checksum(last_body(self.template()), attributes),
+            table: (!table.is_guarded()).then(|| table.name.clone()),
         }
     }
 
     pub(super) fn is_intact(self, table: &Parent) -> bool {
-        self.installed_revision(table).is_some()
+        self.installed(table).is_some()
     }
 
-    /// The revision of the installed function. `None` if it is missing or was changed.
-    fn installed_revision(self, table: &Parent) -> Option<u32> {
+    /// How the function was installed. `None` if it is missing or was changed.
+    fn installed(self, table: &Parent) -> Option<FunctionMarker> {
         let objects = table.objects.as_ref()?;
         let function = objects.function(&self.name(&objects.names))?;
         let found = checksum_of(function);
@@ -65,20 +67,37 @@ impl FixedFunction {
         if let Some(stored) = stored
             && stored.checksum == found
         {
-            return Some(stored.revision);
+            return Some(stored);
         }
         // A function that has only lost its comment is intact too. The upgrade restores that.
-        (found == self.marker().checksum).then_some(0)
+        let unknown = FunctionMarker {
+            revision: 0,
+            ..self.marker(table)
+        };
+        (found == unknown.checksum).then_some(unknown)
     }
 }
 
-/// The intact functions of an older revision. A damaged one needs a repair, which is reported.
+/// The intact functions that are of an older revision, or name another table. A damaged one needs
+/// a repair, which is reported.
 pub(crate) fn outdated_functions(table: &Parent) -> Vec<FixedFunction> {
     let is_outdated = |function: &FixedFunction| {
-        let installed = function.installed_revision(table);
-        table.takes_triggers() && installed.is_some_and(|revision| revision < REVISION)
+        let installed = function.installed(table).filter(|_| table.takes_triggers());
+        installed
+            .is_some_and(|it| it.revision < REVISION || it.table != function.marker(table).table)
     };
     FixedFunction::ALL.into_iter().filter(is_outdated).collect()
+}
+
+/// Whether a table's functions name this very table. `None` if they name no table at all.
+pub(super) fn name_in_functions(table: &Parent) -> Option<bool> {
+    if let Some(guard) = table.guard_state() {
+        return Some(is_signature_of(&guard.signature, table));
+    }
+    let name = table
+        .functions()
+        .find_map(|function| marker::decode::<FunctionMarker>(function.comment.as_ref()?)?.table)?;
+    Some(name == table.name)
 }
 
 /// Whether the guard function and the default of `inbox_day` are of an older revision.
@@ -150,11 +169,16 @@ mod tests {
 
     /// Installs a function as another build would, with a text that this program does not know.
     fn install_other(facts: &mut Facts, suffix: &str, revision: u32) {
+        let table = FixedFunction::KeepKey.marker(&facts.table).table;
         let function = facts.function(suffix);
         function.checksum = "other".into();
         function.attributes = "stable".into();
         let checksum = checksum_of(function);
-        function.comment = Some(marker::encode(&FunctionMarker { revision, checksum }));
+        function.comment = Some(marker::encode(&FunctionMarker {
+            revision,
+            checksum,
+            table,
+        }));
     }
 
     #[test]

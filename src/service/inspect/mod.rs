@@ -1,7 +1,8 @@
 //! Finds the inboxes among the catalog's facts, and their defects. Nothing here reads a clock or a
 //! database.
 
-mod archives;
+mod assembly;
+mod census;
 mod consumer_access;
 mod defects;
 mod discovery;
@@ -15,7 +16,7 @@ mod subscribers;
 mod wider_indexes;
 
 pub(crate) use self::{
-    archives::{inbox_with_same_functions, is_archive},
+    census::{Census, OtherTable, census},
     defects::{check_layout, trigger_and_rule_defects},
     discovery::{Candidates, Discovered, UnusableTable, discover},
     functions::{
@@ -25,7 +26,7 @@ pub(crate) use self::{
     guard_defects::{FILTER_COLUMNS, guard_signature},
     object_privileges::{functions_with_wrong_privileges, relations_with_wrong_privileges},
     properties::adjustments,
-    remembered::Remembered,
+    remembered::{Record, Remembered, TAKEN_DAYS},
     subscribers::{SubscriberRisk, publications_of, risky_publications},
     wider_indexes::wider_indexes,
 };

@@ -16,7 +16,7 @@ pub(super) fn upgrade(inbox: &Inbox) -> Option<Step> {
     if !is_outdated || inbox.guard_defects().next().is_some() {
         return None;
     }
-    let reason = "this version of inboxd has a newer revision of the inbox's functions";
+    let reason = "the inbox's functions are of an older revision, or have another name for it";
     Some(Step::new(inbox, Phase::Upgrade, Action::Upgrade, reason))
 }
 

@@ -19,6 +19,9 @@ const ADOPTION_LOCK: i64 = RUN_LOCK + 2;
 
 // The key RUN_LOCK + 3 is taken: `migrations/0001_control_schema.sql` uses it.
 
+/// Held from the check that the names of an inbox's objects are free until they are taken.
+pub(super) const NAMES_LOCK: i64 = RUN_LOCK + 4;
+
 /// The first key of the two-key advisory lock that is held while a guard's sequence is raised.
 pub(super) const SEQUENCE_LOCKS: i32 = 0x696e_6279;
 

@@ -50,7 +50,7 @@ pub(crate) async fn change(
     let event = Event::new(EventKind::Policy, Some(inbox.name()), text).by(audit);
     let mut statements = comments::store_policy_sql(&changed);
     statements.extend(keep_while::compile_sql(&changed, settings.condition()));
-    let mut records = vec![inboxes::save_sql(&changed.stored), event.insert_sql()];
+    let mut records = vec![inboxes::save_sql(&changed), event.insert_sql()];
     // Once the inbox is recorded, a loss that is not would look like a new adoption.
     records.extend(partitions::save_unrecorded_losses_sql(inbox));
     statements.extend(records.into_iter().map(store::unless_disk_is_full_sql));

@@ -4,7 +4,7 @@
 use tokio_util::sync::CancellationToken;
 
 use super::{
-    Role, Session,
+    Role, Session, Sql,
     advisory_locks::{self, RUN_LOCK},
     sql,
 };
@@ -29,6 +29,18 @@ pub(crate) async fn acquire_unless(
 /// Takes the run lock if no other session has it, and returns whether it did.
 pub(crate) async fn try_acquire(session: &mut Session) -> Result<bool> {
     advisory_locks::try_acquire(session, RUN_LOCK).await
+}
+
+/// Takes the run lock until the end of the transaction, or fails with a busy error.
+pub(crate) fn take_in_transaction_sql() -> Sql {
+    sql!(
+        "do $body$ begin
+  if not pg_try_advisory_xact_lock({RUN_LOCK}) then
+    raise lock_not_available using message = 'a maintenance run is in progress';
+  end if;
+end $body$",
+        RUN_LOCK
+    )
 }
 
 pub(crate) async fn release(session: &mut Session) -> Result<()> {

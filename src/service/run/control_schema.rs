@@ -5,7 +5,7 @@ use tokio_util::sync::CancellationToken;
 use crate::service::{
     error::{ErrorKind, Result},
     inbox::Parent,
-    inspect::is_archive,
+    inspect::{Census, census},
     postgres::{Session, Store, catalog, run_lock, store},
 };
 
@@ -18,20 +18,23 @@ pub(crate) async fn restore(session: &mut Session, stop: &CancellationToken) -> 
         Err(error) => return Err(error),
     }
 
-    let tables = own_inboxes(session).await?;
+    // A table that only looks like an inbox needs the schema too, for the status to report it.
+    let census = own_tables(session).await?;
+    let inboxes = census.inboxes.iter().map(|(table, _)| table);
+    let mut tables: Vec<&Parent> = inboxes.collect();
+    let mut lookalikes = census.others.iter().filter(|it| it.likeness.is_some());
     if tables.is_empty() {
-        return Ok(());
+        tables.extend(lookalikes.next().map(|other| &other.table));
     }
-    if run_lock::acquire_unless(session, stop).await? {
-        let tables: Vec<&Parent> = tables.iter().collect();
+    if !tables.is_empty() && run_lock::acquire_unless(session, stop).await? {
         Store::install(session, &tables).await?;
     }
     Ok(())
 }
 
-/// The inbox tables whose owner this session can `set role` to, the oldest first. For a superuser,
-/// the owner must also be allowed to create schemas or to use the schema `inboxd`.
-pub(crate) async fn own_inboxes(session: &mut Session) -> Result<Vec<Parent>> {
+/// The census of the tables whose owner this session can `set role` to. For a superuser, the owner
+/// must also be allowed to create schemas or to use the schema `inboxd`.
+pub(crate) async fn own_tables(session: &mut Session) -> Result<Census> {
     let no_further_names = &[];
     let mut tables = catalog::tables(session, no_further_names).await?.tables;
     let remembered = store::remembered_if_present(session).await?;
@@ -42,12 +45,6 @@ pub(crate) async fn own_inboxes(session: &mut Session) -> Result<Vec<Parent>> {
     let is_trusted = |table: &Parent| {
         !is_superuser || table.owner_may_create_schemas || table.owner_may_use_control_schema
     };
-    tables.retain(|table| {
-        table.is_managed()
-            && !is_archive(table, &remembered, now)
-            && table.partition_by().is_some()
-            && table.owner.is_available
-            && is_trusted(table)
-    });
-    Ok(tables)
+    tables.retain(|it| it.partition_by().is_some() && it.owner.is_available && is_trusted(it));
+    Ok(census(tables, &remembered, now))
 }

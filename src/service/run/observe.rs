@@ -8,7 +8,7 @@ use uuid::Uuid;
 use super::clock_check;
 use crate::service::{
     error::{Error, ErrorKind, Result},
-    inbox::{Advice, Inbox, Parent, Scope, Wraparound},
+    inbox::{Advice, Defect, Inbox, Parent, PartitionRow, QualifiedName, Scope, Wraparound},
     inspect::{Candidates, Discovered, Remembered, UnusableTable, discover},
     plan::{self, Conditions},
     postgres::{
@@ -39,6 +39,9 @@ pub(crate) struct Observation {
     pub(crate) open_problems: Vec<OpenProblem>,
     pub(crate) inboxes: Vec<Inbox>,
     pub(crate) unusable_tables: Vec<UnusableTable>,
+    /// See [`Discovered`] for these two. They are not limited to the scope.
+    pub(crate) taken_days: Vec<PartitionRow>,
+    pub(crate) superseded_records: Vec<Uuid>,
 }
 
 /// The catalog facts and the rows of the schema `inboxd`. They are expensive to read and change
@@ -63,7 +66,7 @@ impl Metadata {
         let resumed_at = store.end_of_last_pause().await?;
 
         let mut names = scope.named_tables();
-        names.extend(remembered.inboxes.iter().map(|known| known.table.clone()));
+        names.extend(remembered.names().cloned());
         let candidates = catalog::tables(session, &names).await?;
         refuse_during_restore(session, &candidates.tables_from_dump(&remembered)).await?;
 
@@ -82,6 +85,14 @@ impl Metadata {
         })
     }
 
+    /// The names that inboxes have had. A table that takes one of them changes the metadata.
+    pub(crate) fn former_names(&self) -> impl Iterator<Item = &QualifiedName> {
+        self.remembered
+            .records
+            .iter()
+            .flat_map(|it| &it.former_names)
+    }
+
     /// Finds the inboxes in the metadata. `Context::observe_with` completes the result.
     pub(super) async fn observe(
         self,
@@ -93,6 +104,8 @@ impl Metadata {
         let Discovered {
             mut inboxes,
             mut unusable_tables,
+            taken_days,
+            superseded_records,
         } = discover(
             self.candidates,
             self.remembered,
@@ -120,6 +133,8 @@ impl Metadata {
             resumed_at: self.resumed_at,
             inboxes,
             unusable_tables,
+            taken_days,
+            superseded_records,
             schedule_interval: None,
             max_postponement: Duration::ZERO,
         })
@@ -235,7 +250,9 @@ impl Observation {
     pub(crate) fn only_inbox(mut self, scope: &Scope) -> Result<Inbox> {
         self.require_inbox(scope)?;
         let usable = self.inboxes.iter().map(Inbox::name);
-        let unusable = self.unusable_tables.iter().map(|table| &table.name);
+        let is_expected = |it: &&UnusableTable| !matches!(it.defect, Defect::Lookalike(_));
+        let unusable = self.unusable_tables.iter().filter(is_expected);
+        let unusable = unusable.map(|table| &table.name);
         let names: Vec<String> = usable.chain(unusable).map(ToString::to_string).collect();
         if names.len() > 1 {
             return Err(Error::invalid(format!(

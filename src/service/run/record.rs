@@ -112,9 +112,9 @@ pub(crate) async fn store_observation(
     store.share_with(&tables).await?;
     // A pause may protect a replication that any DDL would break.
     if observation.pause.is_none()
-        && let Err(error) = store.upgrade_register_function().await
+        && let Err(error) = store.upgrade().await
     {
-        tracing::warn!(%error, "could not upgrade the function inboxd.register_consumer");
+        tracing::warn!(%error, "could not upgrade the schema inboxd");
     }
     request_doubled_counts(&mut store, context, observation).await?;
 
@@ -157,12 +157,14 @@ fn observation_sql(
 ) -> Vec<Sql> {
     let now = observation.now;
     let conditions = observation.conditions();
-    let mut statements = Vec::new();
+    let mut statements = vec![partitions::save_taken_days_sql(&observation.taken_days)];
+    let superseded = observation.superseded_records.iter().copied();
+    statements.extend(superseded.map(inboxes::delete_sql));
     let mut unique_inboxes = Vec::new();
     for inbox in &observation.inboxes {
         // A policy that cannot be read must not overwrite the stored copy.
         if !inbox.parent.has_unreadable_policy() {
-            statements.push(inboxes::save_sql(&inbox.stored));
+            statements.push(inboxes::save_sql(inbox));
         }
         statements.extend(partitions::save_unrecorded_losses_sql(inbox));
         if conditions.records_expiry() {

@@ -74,6 +74,7 @@ async fn register_consumer_is_safe_under_any_search_path_once_a_run_has_upgraded
     let (old_function, _) = rest.split_once("$$;").unwrap();
     let setup = format!(
         "create or replace function inboxd.register_consumer {old_function}$$;
+         comment on schema inboxd is 'Managed by inboxd: {{\"version\":1}}';
          create role mallory login; grant insert on inbox to mallory;
          grant create on schema public to mallory"
     );

@@ -3,7 +3,6 @@
 //! the same for both, or the database refuses it, or the health status names it.
 //! `support/comparison.rs` describes the format of the `.sql` files.
 
-mod archives;
 mod attacks;
 mod dumps;
 mod dumps_in_progress;

@@ -1,46 +1,18 @@
 //! An inbox of an earlier version is taken over quietly. One that is newer or too old is refused.
 
-use chrono::TimeDelta;
+mod formats;
+
 use serde_json::{Value, json};
 
 use crate::support::{
-    filter::{STATE, check_filter},
+    filter::STATE,
     scenario::{Scenario, attempt, insert},
-    traffic::{CREATE_WORK, Traffic, usual_claim},
 };
-
-/// A restore gives each partition a new oid and new transaction ids. inboxd would notice that and
-/// rebuild the filter, which an upgrade in place gives it no reason to do. So this replaces the
-/// recorded values with those that version 0.8 would have recorded here, and changes nothing else.
-const UNDO_EFFECTS_OF_RESTORE: &str = r#"
-    update inboxd.partitions set table_oid = name::regclass::oid;
-    update pg_description
-    set description = regexp_replace(description, '(?<="table_version" ?: ?")[^"]*', (
-        select format('%s:%s', attrelid, xmin) from pg_attribute
-        where attrelid = 'inbox'::regclass and attname = 'ctid'))
-    where objoid in ('inbox_guard'::regproc, 'inbox_day'::regproc);
-    update pg_description
-    set description = regexp_replace(description, '\[.*\]', (
-        select json_agg(format('%s:%s/%s', inhrelid, pg_inherits.xmin, pg_trigger.xmin))::text
-        from pg_inherits join pg_trigger on tgrelid = inhrelid and tgname = 'inboxd_guard'
-        where inhparent = 'inbox'::regclass))
-    where objoid = 'inbox_day'::regproc"#;
 
 /// The names of the outdated functions that no transaction has replaced yet.
 const OLD_FUNCTIONS: &str = "
     select array(select proname::text from pg_proc join outdated using (oid)
                  where pg_proc.xmin = outdated.version order by 1)";
-
-/// The guarded inbox `inbox` and the UUIDv7 inbox `events`, as version 0.8 has left them. The
-/// first has the messages 1 to 3, and no maintenance is due.
-async fn inboxes_of_version_0_8() -> Scenario {
-    let scenario = Scenario::empty().await;
-    scenario.server.clock.step(TimeDelta::hours(49));
-    let dump = include_str!("../fixtures/version_0_8.sql");
-    scenario.app.psql(dump).await.unwrap();
-    scenario.admin.execute(UNDO_EFFECTS_OF_RESTORE).await;
-    scenario
-}
 
 /// An inbox whose functions are due for an upgrade, except for the two of the guard.
 async fn outdated_inbox() -> Scenario {
@@ -83,36 +55,6 @@ async fn edit_comment(scenario: &Scenario, function: &str, from: &str, to: &str)
 async fn assert_history_has_no_warning(scenario: &Scenario) {
     let query = "select array(select description from inboxd.events where level <> 'info')";
     assert_eq!(scenario.app.value::<Vec<String>>(query).await, [""; 0]);
-}
-
-#[tokio::test]
-async fn the_inboxes_of_version_0_8_are_taken_over_under_traffic_with_their_filter() {
-    let scenario = inboxes_of_version_0_8().await;
-    let filter = guard_state(&scenario).await["filter"].take();
-    assert_eq!(scenario.problems().await, [""; 0]);
-
-    scenario.app.execute(CREATE_WORK).await;
-    let traffic = Traffic::start(&scenario.app, usual_claim, 100).await;
-    let init = scenario.ok(&["init", "--json"]).await;
-    traffic.assert_processed_once(&scenario.app).await;
-
-    assert_eq!(init.steps().len(), 2, "{init:?}");
-    assert_eq!(init.done("upgrade"), ["events", "inbox"]);
-    assert_eq!(guard_state(&scenario).await["revision"], 3);
-    let has_owners_rights = "select prosecdef from pg_proc where proname ~ '^keep_while_'";
-    assert!(!scenario.app.value::<bool>(has_owners_rights).await);
-    assert_eq!(init.json()["status"]["problems"], json!([]));
-    assert_eq!(guard_state(&scenario).await["filter"], filter);
-    check_filter(&scenario.admin).await.unwrap();
-
-    // The next night copies the filter.
-    scenario.skip_days(1);
-    assert_eq!(scenario.run().await.done("reset_guard"), [""; 0]);
-    check_filter(&scenario.admin).await.unwrap();
-    for number in 1..=3 {
-        assert_eq!(scenario.deliver(number).await, Ok(0));
-    }
-    assert_history_has_no_warning(&scenario).await;
 }
 
 #[tokio::test]

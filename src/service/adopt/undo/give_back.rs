@@ -73,7 +73,7 @@ impl<'a> GiveBack<'a> {
         let adopt_again = adopt_again(&self.undo.context.database, self.inbox);
         let mut before = baseline.after_first_lock;
         before.extend([
-            inboxes::delete_sql(&parent.name),
+            inboxes::delete_sql(self.inbox.stored.id),
             sql!("drop function if exists {keep_while}", keep_while),
             self.undo.event_sql(format!(
                 "undo the adoption of {}. To adopt it again, run {adopt_again}",
@@ -152,8 +152,13 @@ pub(super) fn remove_column_step(
     function: &QualifiedName,
     lock_timeout: Duration,
 ) -> AdoptionStep {
+    // The function stays if a copy of the table uses it too, or if the table has a new owner.
     let locked = sql!(
-        "alter table {table} drop inbox_day;\ndrop function {function}()",
+        "alter table {table} drop inbox_day;
+begin
+  drop function {function}();
+exception when dependent_objects_still_exist or insufficient_privilege then
+end",
         table = table.name,
         function
     );

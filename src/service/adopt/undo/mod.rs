@@ -134,7 +134,7 @@ impl Undo {
         let source = Source::read(session, &table).await?;
         let effect = if source.day_function(&table).is_some() {
             "An undo would remove the column inbox_day, which an interrupted adoption has added"
-        } else if table.is_guarded() || table.is_managed() {
+        } else if table.is_guarded() || table.has_our_comments() {
             return Ok(None);
         } else if table.triggers.iter().any(Trigger::is_of_watch) {
             "An undo would remove the temporary triggers of an interrupted adoption"

@@ -39,7 +39,7 @@ pub(super) fn check_can_be_undone(
              use",
             refusals::WAY_BACK,
         )),
-        Some(PartitionBy::InboxDay) if !table.is_managed() => Some(Finding::refusal(
+        Some(PartitionBy::InboxDay) if !table.has_our_comments() => Some(Finding::refusal(
             "inboxd does not manage this table",
             format!("Run {} first", inboxd.with("adopt").with_inbox(&table.name)),
         )),

@@ -234,19 +234,20 @@ impl Parent {
             .unwrap_or_default()
     }
 
-    /// Whether `init` or `adopt` has made this table an inbox, even if it was renamed since.
-    pub(crate) fn is_managed(&self) -> bool {
-        // A policy that names another table may have been copied by `create table … (like …)`.
-        let has_own_policy = self
-            .stored_policy()
-            .is_some_and(|stored| stored.table == self.name);
-        has_own_policy || self.partition_relations.iter().any(Relation::is_marked)
+    /// Whether the table has a policy, or a partition with inboxd's comment. An archive or a copy
+    /// can have them too, so only `inspect/census.rs` can tell whether it is an inbox.
+    pub(crate) fn has_our_comments(&self) -> bool {
+        let has_policy = self
+            .policy_comment
+            .as_deref()
+            .is_some_and(marker::has_state);
+        has_policy || self.partition_relations.iter().any(Relation::is_marked)
     }
 
     /// Whether the table is an inbox, or has inboxd's triggers or a function behind `inbox_day`, as
     /// after `inboxd unmanage` or during an adoption.
     pub(crate) fn uses_our_objects(&self) -> bool {
-        self.is_managed() || self.objects.is_some() || self.default_function().is_some()
+        self.has_our_comments() || self.objects.is_some() || self.default_function().is_some()
     }
 
     pub(crate) fn default_partition(&self) -> Option<&Relation> {

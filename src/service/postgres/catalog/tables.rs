@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 use super::empty_tables;
 use crate::service::{
     error::{Error, ErrorKind, Result},
-    inbox::{Defect, Identifier, Parent, Publication, QualifiedName, Relation, RoleFacts},
+    inbox::{Identifier, Parent, Publication, QualifiedName, Relation, RoleFacts},
     inspect::{Candidates, UnusableTable, has_other_day_function, publications_of},
     postgres::{Session, sql, sql_file},
 };
@@ -141,9 +141,9 @@ impl Rows {
                         take_rows_of(&mut self.exhausted_sequences, table.oid);
                     tables.push(table);
                 }
-                Err(error) => unreadable.push(UnusableTable::new(
+                Err(error) => unreadable.push(UnusableTable::unreadable(
                     QualifiedName::deserialize(&facts["name"]).unwrap_or_default(),
-                    Defect::Unreadable(error.to_string()),
+                    error.to_string(),
                 )),
             }
         }

@@ -45,11 +45,31 @@ pub(crate) fn replace_policy_sql(table: &Parent, stored: &StoredPolicy) -> Sql {
     replace_comment_sql(&table.name, table.range_column.as_ref(), old, &new)
 }
 
-/// Removes the policy from the column comment, and keeps the user's own lines.
-pub(crate) fn remove_policy_sql(table: &Parent) -> Sql {
-    let old = table.policy_comment.as_deref();
-    let new = marker::users_lines(old).join("\n");
-    replace_comment_sql(&table.name, table.range_column.as_ref(), old, &new)
+/// Removes inboxd's lines from the comments of a table and of its partitions, so that it is no inbox
+/// any more. The statements fail if one of them has changed, for example through a new hold.
+pub(crate) fn remove_all_sql(table: &Parent) -> Vec<Sql> {
+    let column = table.range_column.as_ref();
+    let policy = remove_our_lines_sql(&table.name, column, table.policy_comment.as_deref());
+    let partitions = table.partition_relations.iter();
+    let markers = partitions.flat_map(|it| remove_marker_sql(&it.name, it.comment.as_deref()));
+    policy.into_iter().chain(markers).collect()
+}
+
+/// Removes inboxd's line from a partition's comment, as [`remove_all_sql`] does.
+pub(crate) fn remove_marker_sql(partition: &QualifiedName, comment: Option<&str>) -> Option<Sql> {
+    let no_column = None;
+    remove_our_lines_sql(partition, no_column, comment)
+}
+
+/// `None` if the comment has only the user's own lines.
+fn remove_our_lines_sql(
+    table: &QualifiedName,
+    column: Option<&Identifier>,
+    old: Option<&str>,
+) -> Option<Sql> {
+    let users_lines = marker::users_lines(old);
+    let has_our_line = users_lines.len() < old?.lines().count();
+    has_our_line.then(|| replace_comment_sql(table, column, old, &users_lines.join("\n")))
 }
 
 /// Returns the statement that stores a partition's state in its table comment. It fails if the

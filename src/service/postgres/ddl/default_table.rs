@@ -2,7 +2,7 @@
 
 use uuid::Uuid;
 
-use super::{alter, comments, keep_while, partitions, triggers};
+use super::{alter, comments, keep_while, partitions, schemas, triggers};
 use crate::service::{
     inbox::{Day, Inbox, PartitionBy, QualifiedName, Settings},
     postgres::{Role, Script, Sql, guard, sql},
@@ -15,7 +15,7 @@ pub(crate) const NO_CONFLICT_TARGET: &str = "Insert with `on conflict do nothing
 
 /// Creates the inbox with its policy and with today's partition, in one transaction.
 pub(crate) fn create_sql(inbox: &Inbox, settings: &Settings, today: Day) -> Script {
-    let mut statements = Vec::new();
+    let mut statements = vec![schemas::take_names_sql(inbox)];
     match inbox.partition_by {
         PartitionBy::MessageId => {
             statements.push(create_parent_sql(inbox, sql!("primary key (message_id)")));

@@ -7,7 +7,7 @@
 use super::grants;
 use crate::service::{
     error::{ErrorKind, Result},
-    inbox::{Inbox, ObjectNames, QualifiedName, Settings, StoredPolicy},
+    inbox::{Identifier, Inbox, ObjectNames, QualifiedName, Settings, StoredPolicy},
     postgres::{
         Role, Script, Session, Sql, ToSql, scan_limit, script::LOCK_TIMEOUT, sql, sql_file,
     },
@@ -74,14 +74,42 @@ pub(crate) async fn needs_compiling(
 
 /// Whether the function exists, and has exactly this condition.
 async fn is_compiled(session: &mut Session, inbox: &Inbox, condition: &str) -> Result<bool> {
-    let function = function_name(&inbox.object_names(), &inbox.stored);
+    let schema = inbox.object_names().prefix.schema;
+    let place = sql!("nspname = {schema}", schema);
+    has_function(session, &inbox.stored, condition, place).await
+}
+
+/// Whether a policy has no condition, or `owner` has a function of that policy with exactly its
+/// condition. That shows that an operator has given it, even after the inbox was dropped.
+pub(crate) async fn was_given(
+    session: &mut Session,
+    stored: &StoredPolicy,
+    owner: &Identifier,
+) -> Result<bool> {
+    let Some(condition) = &stored.policy.keep_while else {
+        return Ok(true);
+    };
+    let place = sql!(
+        "pg_get_userbyid(proowner) = {owner}",
+        owner = owner.as_literal()
+    );
+    has_function(session, stored, condition, place).await
+}
+
+/// Whether a function of this policy has exactly the condition, and satisfies the SQL `filter`.
+async fn has_function(
+    session: &mut Session,
+    stored: &StoredPolicy,
+    condition: &str,
+    filter: Sql,
+) -> Result<bool> {
     let query = sql!(
         "select exists (
            select from pg_proc join pg_namespace on pg_namespace.oid = pronamespace
-           where nspname = {schema} and proname = {name} and strpos(prosrc, {assignment}) > 0
+           where {filter} and proname = {name} and strpos(prosrc, {assignment}) > 0
          )",
-        schema = function.schema,
-        name = function.name,
+        filter,
+        name = function_name(&ObjectNames::default(), stored).name,
         assignment = format!(":= {};", condition.to_sql()),
     );
     session.fetch_value(&Role::Login, query).await

@@ -7,7 +7,7 @@ use super::grants;
 use crate::service::{
     error::{Error, Result},
     inbox::{Identifier, Inbox, Policy, QualifiedName, Settings},
-    postgres::{Role, Script, Session, sql, sql_file},
+    postgres::{Role, Script, Session, Sql, advisory_locks::NAMES_LOCK, sql, sql_file},
 };
 
 const CHOOSE_ANOTHER: &str = "Choose another schema for the partitions with --partition-schema";
@@ -148,14 +148,31 @@ async fn find_table_using_names(session: &mut Session, inbox: &Inbox) -> Result<
         name: Option<String>,
     }
 
-    let inputs = [
-        ("table", inbox.name().quoted()),
-        ("schema", inbox.object_names().prefix.schema),
-    ];
+    let inputs = inputs_of_names_query(inbox);
     let rows: Vec<Row> = session
         .read_catalog(sql_file!("catalog/names_in_use"), &inputs)
         .await?;
     Ok(rows.into_iter().next().and_then(|row| row.name))
+}
+
+fn inputs_of_names_query(inbox: &Inbox) -> [(&'static str, String); 3] {
+    [
+        ("table", inbox.name().quoted()),
+        ("schema", inbox.object_names().prefix.schema),
+        ("owner", inbox.parent.owner.name.0.clone()),
+    ]
+}
+
+/// Returns the statement that begins the creation of an inbox's objects. It fails if another table
+/// has taken their names since [`choose`], and keeps others from taking them until the commit.
+pub(crate) fn take_names_sql(inbox: &Inbox) -> Sql {
+    sql!(
+        sql_file!("partitions/take_names"),
+        inputs = Sql::settings(&inputs_of_names_query(inbox)),
+        names_in_use = sql!(sql_file!("catalog/names_in_use")),
+        lock = NAMES_LOCK,
+        inbox = inbox.name().to_string(),
+    )
 }
 
 async fn require_free_names(session: &mut Session, inbox: &Inbox) -> Result<()> {

@@ -13,7 +13,11 @@ pub(crate) fn create_change_function_sql(inbox: &Inbox) -> Vec<Sql> {
     if !inbox.parent.takes_triggers() {
         return Vec::new();
     }
-    functions::create_sql(FixedFunction::NoteChange, &inbox.object_names())
+    functions::create_sql(
+        FixedFunction::NoteChange,
+        &inbox.parent,
+        &inbox.object_names(),
+    )
 }
 
 /// Creates the change trigger of a partition. `None` if the inbox cannot have triggers.
@@ -63,7 +67,7 @@ pub(crate) fn create_ctid_check_sql(inbox: &Inbox) -> Vec<Sql> {
         return Vec::new();
     }
     let names = inbox.object_names();
-    let mut statements = functions::create_sql(FixedFunction::CheckCtid, &names);
+    let mut statements = functions::create_sql(FixedFunction::CheckCtid, &inbox.parent, &names);
     statements.push(sql!(
         sql_file!("partitions/ctid_triggers"),
         inbox = inbox.name(),

@@ -57,7 +57,11 @@ pub(crate) fn create_objects_sql(guard: &mut Guard) -> Vec<Sql> {
         }
     }
 
-    statements.extend(functions::create_sql(FixedFunction::KeepKey, &guard.names));
+    statements.extend(functions::create_sql(
+        FixedFunction::KeepKey,
+        &guard.parent,
+        &guard.names,
+    ));
     statements.extend(guard.save_sql());
     statements.push(grants::revoke_all_on_function_sql(&guard.names.guard()));
     statements

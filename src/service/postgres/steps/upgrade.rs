@@ -26,7 +26,11 @@ pub(super) async fn apply(session: &mut Session, inbox: &Inbox) -> Result<()> {
     let table = &inbox.parent;
     let mut statements = keep_while::upgrade_sql(session, inbox).await?;
     for function in inspect::outdated_functions(table) {
-        statements.extend(functions::create_sql(function, &inbox.object_names()));
+        statements.extend(functions::create_sql(
+            function,
+            table,
+            &inbox.object_names(),
+        ));
     }
     if inspect::has_outdated_guard(table) {
         let mut guard = Guard::load_state(session, inbox).await?;
@@ -48,10 +52,11 @@ mod tests {
     };
 
     /// The SHA-256 of [`installed_sql`] in each revision, from 1 on. Never change the entry of a
-    /// revision that was released.
+    /// revision that was released. Revision 4 has changed only the comments on the functions.
     const REVISIONS: [&str; REVISION as usize] = [
         "81cc4c3e5c2212e182d43b204e42a725c05033a30fde2e43d5d80eb0eeffc5af",
         "f8567a81e5b27d0877de03186f5c9b4dbbb29090259957556ea4a5dbec408de7",
+        "0e33b05a38d36d0198c58758ae3c039dc1cce9310f459b9ae20b51b2b58dda45",
         "0e33b05a38d36d0198c58758ae3c039dc1cce9310f459b9ae20b51b2b58dda45",
     ];
 

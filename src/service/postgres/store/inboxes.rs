@@ -1,26 +1,37 @@
-//! `inboxd.inboxes`: the inboxes that runs have seen, each with a copy of its policy.
+//! `inboxd.inboxes`: the record of each inbox, which says which table it is, and has a copy of its
+//! policy. Names change and are reused, so every statement finds a record by its id.
+
+use std::collections::BTreeSet;
 
 use chrono::{DateTime, Utc};
 use serde::Deserialize;
+use serde_json::json;
 use uuid::Uuid;
 
 use crate::service::{
-    inbox::{Policy, QualifiedName, StoredPolicy},
+    inbox::{Inbox, Policy, QualifiedName, StoredPolicy},
+    inspect::Record,
     postgres::{Sql, sql},
 };
 
 #[derive(Deserialize)]
 pub(super) struct Row {
     policy: StoredPolicy,
+    table_version: Option<String>,
+    former_names: Option<BTreeSet<QualifiedName>>,
 }
 
 impl Row {
-    /// The copy of the policy, or `None` if it is not valid.
-    pub(super) fn into_policy(self) -> Option<StoredPolicy> {
+    /// `None` if the copy of the policy is not valid.
+    pub(super) fn into_record(self) -> Option<Record> {
         let mut stored = self.policy;
         // Ignore the stored schema name. Other roles can edit this table, so DDL must not use it.
         stored.policy.partition_schema = Policy::default().partition_schema;
-        stored.is_valid().then_some(stored)
+        stored.is_valid().then(|| Record {
+            stored,
+            table_version: self.table_version,
+            former_names: self.former_names.unwrap_or_default(),
+        })
     }
 }
 
@@ -33,7 +44,11 @@ pub(crate) struct Postponement {
 }
 
 pub(super) fn select_sql() -> Sql {
-    sql!("select policy from inboxd.inboxes")
+    sql!(
+        "select policy - 'table_version' - 'former_names' as policy,
+           policy -> 'table_version' as table_version, policy -> 'former_names' as former_names
+         from inboxd.inboxes where jsonb_typeof(policy) = 'object' order by id"
+    )
 }
 
 /// Returns the query for the last time at which each inbox was known to refuse all duplicates.
@@ -74,14 +89,19 @@ pub(crate) fn end_postponement_sql(id: Uuid) -> Sql {
     )
 }
 
-/// Stores the copy of an inbox's policy. An unchanged row is not written again.
-pub(crate) fn save_sql(stored: &StoredPolicy) -> Sql {
+/// Stores the record of an inbox. An unchanged row is not written again.
+pub(crate) fn save_sql(inbox: &Inbox) -> Sql {
+    // A table that is only planned has no version yet.
+    let version = Some(&inbox.parent.table_version).filter(|version| !version.is_empty());
+    let mut record = json!(inbox.stored);
+    record["table_version"] = json!(version);
+    record["former_names"] = json!(inbox.former_names);
     sql!(
         "insert into inboxd.inboxes as old (id, policy) values ({id}, {policy})
          on conflict (id) do update set policy = excluded.policy
          where old.policy <> excluded.policy",
-        id = stored.id,
-        policy = Sql::json(stored),
+        id = inbox.stored.id,
+        policy = Sql::json(&record),
     )
 }
 
@@ -105,12 +125,12 @@ pub(super) fn delete_consumer_sql(inbox: &QualifiedName) -> Sql {
 }
 
 /// Deletes all that the control tables know about an inbox and its partitions, except history.
-pub(crate) fn delete_sql(name: &QualifiedName) -> Sql {
+pub(crate) fn delete_sql(id: Uuid) -> Sql {
     // The key of the deduplication gap must match `problems::gap_key`.
     sql!(
-        "with gone as (delete from inboxd.inboxes where policy ->> 'table' = {name} returning id),
+        "with gone as (delete from inboxd.inboxes where id = {id} returning id),
            exposure as (delete from inboxd.problems using gone where key = 'exposure/' || id)
-         delete from inboxd.partitions where inbox in (table gone)",
-        name = name.to_string(),
+         delete from inboxd.partitions where inbox = {id}",
+        id
     )
 }

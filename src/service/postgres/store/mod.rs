@@ -30,15 +30,17 @@ use super::{
 };
 use crate::service::{
     error::{Error, ErrorKind, Result},
-    inbox::{Identifier, Inbox, Parent, PartitionRow, QualifiedName, StoredPolicy, Wraparound},
+    inbox::{Identifier, Inbox, Parent, PartitionRow, QualifiedName, Wraparound},
     inspect::Remembered,
 };
 
-/// Access to a complete, current control schema. Statements run as its owner if possible.
+/// Access to a complete control schema. Statements run as its owner if possible.
 pub(crate) struct Store<'a> {
     session: &'a mut Session,
     role: Role,
     schema_owner: Identifier,
+    /// The last migration that the schema has had.
+    version: i64,
 }
 
 /// Opens the control schema, and executes statements in one transaction.
@@ -87,6 +89,7 @@ impl<'a> Store<'a> {
             session,
             role: Role::owner_or_login(&schema.owner),
             schema_owner: schema.owner.name,
+            version: schema.version.unwrap_or_default(),
         })
     }
 
@@ -128,13 +131,13 @@ impl<'a> Store<'a> {
         }
     }
 
-    /// Replaces the function that an earlier build has installed for consumers, if this session
-    /// can.
-    pub(crate) async fn upgrade_register_function(&mut self) -> Result<()> {
-        let statement = self
-            .owner()
-            .map(|_| schema::install_register_function_sql());
-        self.write(Vec::from_iter(statement)).await
+    /// Runs the migrations that are due, if this session can act as the schema's owner. The
+    /// schema is usable without them.
+    pub(crate) async fn upgrade(&mut self) -> Result<()> {
+        match self.owner() {
+            Some(_) => self.write(schema::migrations_sql(self.version)).await,
+            None => Ok(()),
+        }
     }
 
     /// Returns events, newest first. A filter by inbox also keeps the database-wide events.
@@ -153,15 +156,6 @@ impl<'a> Store<'a> {
         let before_id = None;
         self.read(events::select_sql(any_inbox, before_id, limit))
             .await
-    }
-
-    /// Returns the policies of the inboxes that runs have seen.
-    pub(crate) async fn stored_policies(&mut self) -> Result<Vec<StoredPolicy>> {
-        let rows: Vec<inboxes::Row> = self.read(inboxes::select_sql()).await?;
-        Ok(rows
-            .into_iter()
-            .filter_map(inboxes::Row::into_policy)
-            .collect())
     }
 
     /// Returns, for each inbox, the last time that it was known to refuse all duplicates.
@@ -186,11 +180,12 @@ impl<'a> Store<'a> {
 
     /// Returns all that runs have saved about the inboxes and their partitions.
     pub(crate) async fn remembered(&mut self) -> Result<Remembered> {
-        let inboxes = self.stored_policies().await?;
+        let rows: Vec<inboxes::Row> = self.read(inboxes::select_sql()).await?;
+        let records = rows.into_iter().filter_map(inboxes::Row::into_record);
         let partitions = self.partitions().await?;
         let counts: Vec<doubled::Row> = self.read(doubled::select_sql()).await?;
         Ok(Remembered {
-            inboxes,
+            records: records.collect(),
             partitions,
             doubled: counts.into_iter().map(|it| (it.id, it.doubled)).collect(),
         })

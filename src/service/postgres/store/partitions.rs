@@ -7,6 +7,7 @@ use uuid::Uuid;
 
 use crate::service::{
     inbox::{Expiry, Inbox, Partition, PartitionRow, QualifiedName, Stage, Stuck},
+    inspect::TAKEN_DAYS,
     plan::{Conditions, expiry_after_run},
     postgres::{Sql, sql},
 };
@@ -43,7 +44,17 @@ pub(crate) fn save_sql(inbox: &Inbox, conditions: Conditions, since_last_run: Du
             is_removing: partition.is_removing(),
         })
         .collect();
+    replace_rows_sql(inbox.stored.id, names, &rows)
+}
 
+/// Records the present days that other tables have taken from inboxes.
+pub(crate) fn save_taken_days_sql(rows: &[PartitionRow]) -> Sql {
+    let names = rows.iter().map(|row| row.name.to_string()).collect();
+    replace_rows_sql(TAKEN_DAYS, names, rows)
+}
+
+/// Stores `rows` for an inbox, and deletes its rows that are not among `names`.
+fn replace_rows_sql(id: Uuid, names: Vec<String>, rows: &[PartitionRow]) -> Sql {
     sql!(
         "delete from inboxd.partitions where inbox = {id} and name <> all (array[{names}]::text[]);
          insert into inboxd.partitions as old (inbox, name, table_oid, range, expiry, is_removing)
@@ -52,7 +63,7 @@ pub(crate) fn save_sql(inbox: &Inbox, conditions: Conditions, since_last_run: Du
          on conflict (inbox, name) do update set (table_oid, range, expiry, is_removing) =
            (excluded.table_oid, excluded.range, excluded.expiry, excluded.is_removing)
          where old is distinct from excluded",
-        id = inbox.stored.id,
+        id,
         names,
         rows = Sql::json(&rows),
     )

@@ -1,4 +1,4 @@
-//! Creates the control schema, checks its version, and grants the privileges on it.
+//! Creates and migrates the control schema, and grants the privileges on it.
 //!
 //! The schema's version is in its comment, not in a table, so that a schema-only dump keeps it.
 
@@ -39,7 +39,7 @@ pub(super) struct ControlSchema {
     /// Whether inboxd has written the schema's comment.
     is_marked: bool,
     /// The last migration, or `None` if the comment does not name it.
-    version: Option<i64>,
+    pub(super) version: Option<i64>,
     tables: Vec<String>,
     functions: BTreeSet<String>,
     has_keys: bool,
@@ -88,8 +88,9 @@ impl ControlSchema {
         Ok(())
     }
 
+    /// Whether no object is missing. All versions have the same tables and columns.
     pub(super) fn is_complete(&self) -> bool {
-        self.version == Some(latest_version())
+        self.version.is_some()
             && TABLES.iter().all(|table| self.has_table(table))
             && FUNCTIONS.iter().all(|name| self.functions.contains(*name))
     }
@@ -116,14 +117,8 @@ pub(super) async fn migrate(session: &mut Session, owner: &Owner) -> Result<()> 
         session.execute(&create).await?;
     }
 
-    let mut statements: Vec<Sql> = MIGRATIONS
-        .iter()
-        .map(|file| Sql::fixed(file.sql.as_str()))
-        .collect();
-    statements.push(install_register_function_sql());
+    let mut statements = migrations_sql(0);
     statements.push(sql!(sql_file!("privileges/let_consumers_register")));
-    let comment = marker::encode(&json!({ "version": latest_version() }));
-    statements.push(sql!("comment on schema inboxd is {comment}", comment));
     statements.push(grants::revoke_all_on_new_control_tables_sql());
 
     session
@@ -132,21 +127,15 @@ pub(super) async fn migrate(session: &mut Session, owner: &Owner) -> Result<()> 
         .map_err(|error| error.context("create the schema inboxd"))
 }
 
-/// Creates `inboxd.register_consumer`, unless it exists with the same body. The schema's version is
-/// not raised for a new body, because every command would then fail until a run had migrated it.
-pub(super) fn install_register_function_sql() -> Sql {
-    sql!(
-        "do $body$ begin
-           if not exists (
-             select from pg_proc
-             where oid = to_regprocedure('inboxd.register_consumer(regclass, text)')
-               and strpos({create}, prosrc) > 0
-           ) then
-             execute {create};
-           end if;
-         end $body$",
-        create = sql_file!("consumer/register_consumer")
-    )
+/// The migrations that follow `version`, and the comment with the new version. Empty if none does.
+pub(super) fn migrations_sql(version: i64) -> Vec<Sql> {
+    let due = MIGRATIONS.iter().filter(|file| file.version > version);
+    let mut statements: Vec<Sql> = due.map(|file| Sql::fixed(file.sql.as_str())).collect();
+    if !statements.is_empty() {
+        let comment = marker::encode(&json!({ "version": latest_version() }));
+        statements.push(sql!("comment on schema inboxd is {comment}", comment));
+    }
+    statements
 }
 
 /// What a role may do in the control schema.

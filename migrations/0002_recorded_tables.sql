@@ -1,7 +1,16 @@
--- register_consumer: a function that registers a name for an inbox that has none, and returns the
--- inbox's name. Every role that may insert into the inbox can call it, and needs no privilege on
--- inboxd.consumers. It qualifies every name, because a hardening script may replace its search_path
--- with an empty one, in which the caller's temporary objects come first.
+-- From version 2 on, the control schema records which table each inbox is:
+--
+-- * The JSON in inboxd.inboxes.policy also has the table's oid and xmin as `table_version`, and the
+--   inbox's earlier names as `former_names`. Each run writes both.
+-- * The rows of inboxd.partitions whose inbox is the nil UUID are present days that another table
+--   has taken from an inbox.
+--
+-- Neither gets a column, because a new column would stop a subscriber that receives these tables.
+
+-- Registers a name for an inbox that has none, and returns the inbox's name. Every role that may
+-- insert into the inbox can call it, and needs no privilege on inboxd.consumers. It qualifies every
+-- name, because a hardening script may replace its search_path with an empty one, in which the
+-- caller's temporary objects come first.
 create or replace function inboxd.register_consumer(of_inbox regclass, new_name text) returns text
 language plpgsql security definer set search_path = pg_catalog, pg_temp as $body$
 declare

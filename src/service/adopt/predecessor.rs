@@ -1,0 +1,202 @@
+//! What a table that is to be adopted has to do with the inboxes of its database: whose policy it
+//! inherits, whose place it takes, and whose functions it must leave alone.
+
+use uuid::Uuid;
+
+use super::{AdoptionRequest, again::policy_flags, report::Finding};
+use crate::service::{
+    error::Result,
+    format,
+    inbox::{Day, Identifier, Inbox, Parent, Policy, QualifiedName, Relation, StoredPolicy},
+    inspect::{Census, OtherTable, Record, census},
+    postgres::{
+        Session, Sql, catalog,
+        ddl::{comments, keep_while},
+        run_lock,
+        store::{self, inboxes},
+    },
+};
+
+#[derive(Default)]
+pub(super) struct Standing {
+    pub(super) is_inbox: bool,
+    /// Whether the status reports the table, because it looks like an inbox.
+    pub(super) is_lookalike: bool,
+    /// The other table that will still need the functions which this one uses.
+    pub(super) owner_of_functions: Option<QualifiedName>,
+    pub(super) predecessor: Option<Predecessor>,
+}
+
+/// The inbox whose policy an adopted table inherits.
+pub(super) struct Predecessor {
+    stored: StoredPolicy,
+    /// The id of its record, if the adopted table takes its place. A copy leaves it as it is.
+    record: Option<Uuid>,
+    /// Its table, if that still exists and stops being an inbox.
+    replaced: Option<Parent>,
+}
+
+impl Standing {
+    pub(super) async fn read(session: &mut Session, table: &Parent) -> Result<Self> {
+        let remembered = store::remembered_if_present(session).await?;
+        let names: Vec<_> = remembered.names().chain([&table.name]).cloned().collect();
+        let tables = catalog::tables(session, &names).await?.tables;
+        let now = catalog::server_state(session).await?.now;
+        let census = census(tables, &remembered, now);
+
+        let Some(other) = census.others.iter().find(|it| it.table.oid == table.oid) else {
+            return Ok(Self {
+                is_inbox: census.inboxes.iter().any(|it| it.0.oid == table.oid),
+                ..Self::default()
+            });
+        };
+        let predecessor = Predecessor::find(other, &census);
+        // A replaced inbox hands its functions over, unless it can still take messages.
+        let replaced = predecessor.as_ref().and_then(|it| it.replaced.as_ref());
+        let is_done_with_them = |owner: &Parent| {
+            let mut ranges = owner.attached().filter_map(Relation::range);
+            replaced.is_some_and(|replaced| replaced.oid == owner.oid)
+                && ranges.all(|range| range.ends_by(Day::containing(now).start()))
+        };
+        let owner = census.owner_of_functions(&other.table);
+        Ok(Self {
+            is_inbox: false,
+            is_lookalike: other.likeness.is_some(),
+            owner_of_functions: owner
+                .filter(|owner| !is_done_with_them(owner))
+                .map(|owner| owner.name.clone()),
+            predecessor,
+        })
+    }
+}
+
+impl Predecessor {
+    /// The first of these is the predecessor of a table:
+    ///
+    /// 1. The inbox whose present days it has taken.
+    /// 2. A dropped inbox whose name or policy it has.
+    /// 3. The inbox of which it is a copy.
+    fn find(other: &OtherTable, census: &Census) -> Option<Self> {
+        let table = &other.table;
+        let own_policy = table.stored_policy();
+        for (inbox, record) in &census.inboxes {
+            if has_taken_days_of(other, inbox) {
+                let stored = inbox
+                    .stored_policy()
+                    .or_else(|| record.as_ref().map(untrusted))?;
+                return Some(Self {
+                    stored,
+                    record: record.as_ref().map(|record| record.stored.id),
+                    replaced: Some(inbox.clone()),
+                });
+            }
+        }
+
+        let own_id = own_policy.as_ref().map(|policy| policy.id);
+        let orphans = || census.orphans.iter();
+        let dropped = orphans()
+            .find(|it| it.stored.table == table.name)
+            .or_else(|| orphans().find(|it| Some(it.stored.id) == own_id));
+        let stored = match dropped {
+            Some(record) => untrusted(record),
+            None => own_policy.filter(|_| other.likeness.is_some())?,
+        };
+        Some(Self {
+            stored,
+            record: dropped.map(|record| record.stored.id),
+            replaced: None,
+        })
+    }
+
+    /// The policy to which the operator's settings are applied.
+    pub(super) fn policy(&self) -> Policy {
+        Policy {
+            partition_schema: Policy::default().partition_schema,
+            ..self.stored.policy.clone()
+        }
+    }
+
+    pub(super) fn key(&self) -> &[Identifier] {
+        &self.stored.key
+    }
+
+    /// Whether an existing table stops being an inbox.
+    pub(super) fn is_replaced(&self) -> bool {
+        self.replaced.is_some()
+    }
+
+    /// Asks for `keep_while`, unless the function of the predecessor proves that an operator has
+    /// given the inherited condition. The condition is run as SQL.
+    pub(super) async fn check_condition(
+        &self,
+        request: &AdoptionRequest,
+        session: &mut Session,
+        table: &Parent,
+    ) -> Result<Option<Finding>> {
+        let is_settled = request.settings.keep_while.is_some()
+            || keep_while::was_given(session, &self.stored, &table.owner.name).await?;
+        Ok((!is_settled).then(|| {
+            Finding::change(
+                format!(
+                    "{} had a keep_while condition, but the function that evaluates it is gone",
+                    self.stored.table
+                ),
+                "Add --keep-while with that condition, or with an empty value to do without it",
+            )
+        }))
+    }
+
+    /// Says what the new inbox inherits, and what becomes of the predecessor.
+    pub(super) fn consequences(&self, inbox: &Inbox) -> Vec<String> {
+        let flags = policy_flags(inbox.policy()).into_iter();
+        let flags: Vec<_> = flags
+            .map(|(flag, value)| format!("--{flag} {}", format::shell_word(&value)))
+            .collect();
+        let mut consequences = vec![format!(
+            "The inbox inherits the former policy of {}, except for your own settings. It will \
+             have {}.",
+            self.stored.table,
+            flags.join(" ")
+        )];
+        consequences.extend(self.replaced.iter().map(|replaced| {
+            format!(
+                "{} stops being an inbox, and keeps its {}. {} will not recognise the messages in \
+                 them.",
+                replaced.name,
+                format::count(replaced.partition_relations.len(), "partition"),
+                inbox.name()
+            )
+        }));
+        consequences
+    }
+
+    /// The statements with which the adopted table takes the predecessor's place.
+    pub(super) fn retire_sql(&self) -> Vec<Sql> {
+        let mut statements = Vec::new();
+        if let Some(replaced) = &self.replaced {
+            // A run that has observed the replaced inbox would record it again.
+            statements.push(run_lock::take_in_transaction_sql());
+            statements.extend(comments::remove_all_sql(replaced));
+        }
+        statements.extend(self.record.map(inboxes::delete_sql));
+        statements
+    }
+}
+
+/// The adoption runs as the table's owner, so it cannot replace the inbox of another role.
+fn has_taken_days_of(other: &OtherTable, inbox: &Parent) -> bool {
+    let is_of_inbox = |name: &QualifiedName| match &inbox.objects {
+        Some(objects) => objects.names.is_partition(name),
+        None => name.name.starts_with(&format!("{}_", inbox.name.name)),
+    };
+    other.table.owner.name == inbox.owner.name
+        && other.taken_days.iter().any(|day| is_of_inbox(&day.name))
+}
+
+/// The policy in a record, without its consumer roles. Other roles can edit a record, and must not
+/// gain access through it.
+fn untrusted(record: &Record) -> StoredPolicy {
+    let mut stored = record.stored.clone();
+    stored.policy.consumer_roles.clear();
+    stored
+}

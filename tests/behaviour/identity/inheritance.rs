@@ -1,0 +1,87 @@
+//! An adopted table inherits the policy of the dropped inbox whose name it has.
+
+use super::*;
+use crate::{adopt::TABLE, support::scenario::insert};
+
+/// An ordinary table with a row, in the place of an inbox with this mode. Returns the former policy.
+async fn recreated(mode: &str) -> (Scenario, Value) {
+    let flags = [
+        mode,
+        "--retention=30d",
+        "--ahead=1",
+        "--keep-while=topic = 'open'",
+    ];
+    let scenario = Scenario::inbox_with(&flags).await;
+    let policy = policy_of(&scenario, "inbox").await;
+    let recreate = format!("drop table inbox; {TABLE}; {}", insert(1));
+    scenario.app.execute(&recreate).await;
+    (scenario, policy)
+}
+
+#[tokio::test]
+async fn an_adoption_inherits_and_names_the_policy_of_a_dropped_inbox() {
+    for mode in MODES {
+        let (scenario, policy) = recreated(mode).await;
+        let explanation = adopt(&scenario, "inbox").await;
+        for part in [
+            "former policy of public.inbox",
+            "--retention 30d",
+            "--keep-while",
+        ] {
+            assert!(explanation.contains(part), "{explanation}");
+        }
+        assert_eq!(policy_of(&scenario, "inbox").await, policy);
+        assert_eq!(attempt(&scenario.app, "table inboxd.inboxes").await, Ok(1));
+
+        // The condition is in force.
+        scenario
+            .app
+            .execute("update inbox set topic = 'open'")
+            .await;
+        scenario
+            .ok(&["policy", "--retention=1d", "--removal-delay=0s"])
+            .await;
+        endure_days(&scenario, 4).await;
+        assert!(scenario.is_attached("inbox_adopted").await);
+        assert!(scenario.problems().await.concat().contains("keep_while"));
+    }
+}
+
+#[tokio::test]
+async fn a_condition_that_somebody_has_written_into_the_record_is_not_inherited() {
+    let (scenario, _) = recreated(GUARDED).await;
+    let forge = r#"update inboxd.inboxes
+        set policy = jsonb_set(policy, '{policy,keep_while}', '"false"')"#;
+    scenario.app.execute(forge).await;
+    let adopt = ["adopt", "--inbox=inbox", "--yes"];
+    scenario
+        .inboxd(&adopt)
+        .run()
+        .await
+        .fails(1, "Add --keep-while");
+
+    // The operator's own settings come first.
+    scenario
+        .ok(&[&adopt[..], &["--keep-while=", "--retention=9d"]].concat())
+        .await;
+    let policy = policy_of(&scenario, "inbox").await;
+    assert_eq!(policy["keep_while"], Value::Null);
+    assert_eq!(policy["retention"], "9days");
+}
+
+#[tokio::test]
+async fn a_table_with_the_name_of_a_renamed_inbox_inherits_nothing_and_leaves_its_record() {
+    let scenario = Scenario::inbox_with(&["--retention=2d", "--ahead=1"]).await;
+    let migration = format!("alter table inbox rename to old; {TABLE}; {}", insert(1));
+    scenario.app.execute(&migration).await;
+    let adopt = ["adopt", "--inbox=inbox", "--yes", "--watch=0s"];
+    let without_retention = scenario.inboxd(&adopt).without_test_defaults();
+    without_retention.run().await.fails(1, "Add --retention");
+
+    scenario.ok(&adopt).await;
+    scenario.live_days(1).await;
+    for inbox in ["inbox", "old"] {
+        assert_takes_message(&scenario, inbox, 1).await;
+    }
+    assert_eq!(scenario.problems().await, [""; 0]);
+}

@@ -1,0 +1,90 @@
+//! A new parent that has taken an inbox's partitions is reported until one `adopt` makes it the
+//! inbox.
+
+use super::*;
+use crate::support::scenario::insert;
+
+#[tokio::test]
+async fn a_new_parent_with_the_name_and_the_recent_partitions_needs_one_adoption() {
+    for (mode, options) in [
+        (GUARDED, "including all"),
+        (UUIDV7, "including all"),
+        (GUARDED, ""),
+    ] {
+        let scenario = with_expired_day(mode).await;
+        let create = create_like(mode, "inbox_new", options);
+        let swap = format!(
+            "{create}; alter table inbox rename to inbox_old; alter table inbox_new rename to inbox"
+        );
+        scenario.app.execute(&swap).await;
+        move_days(&scenario, "03_0[2-9]$", "inbox_old", "inbox").await;
+        assert_named(&scenario, "public.inbox").await;
+
+        let explanation = adopt(&scenario, "inbox").await;
+        assert!(
+            explanation.contains("public.inbox_old stops being an inbox"),
+            "{explanation}"
+        );
+        scenario.live_days(3).await;
+        assert_takes_message(&scenario, "inbox", 5).await;
+        assert_eq!(scenario.problems().await, [""; 0], "{mode}");
+        assert!(
+            scenario.is_attached("inbox_2027_03_06").await,
+            "the names stay"
+        );
+        assert!(!scenario.exists("inbox_2027_03_02").await, "days expire");
+        assert_eq!(attempt(&scenario.app, "table inbox_old").await, Ok(1));
+    }
+}
+
+#[tokio::test]
+#[ignore = "slow"]
+async fn a_new_parent_with_all_partitions_is_named_however_late_its_adoption_comes() {
+    for (mode, days_without_run) in [(GUARDED, 0), (GUARDED, 3), (UUIDV7, 0), (UUIDV7, 3)] {
+        let scenario = with_expired_day(mode).await;
+        let create = create_like(mode, "events", "including all");
+        scenario.app.execute(&create).await;
+        move_days(&scenario, "", "inbox", "events").await;
+        scenario.skip_days(days_without_run.into());
+        for _ in 0..5 {
+            endure_days(&scenario, 1).await;
+            assert_named(&scenario, "public.events").await;
+        }
+
+        adopt(&scenario, "events").await;
+        assert_takes_message(&scenario, "events", 7 + days_without_run).await;
+        scenario.live_days(2).await;
+        assert_takes_message(&scenario, "events", 9 + days_without_run).await;
+        assert_eq!(scenario.problems().await, [""; 0], "{mode}");
+    }
+}
+
+#[tokio::test]
+async fn a_new_parent_keeps_the_messages_the_holds_the_roles_and_the_condition() {
+    let scenario = Scenario::empty().await;
+    scenario.admin.execute("create role billing login").await;
+    let init = [
+        "init",
+        "--ahead=1",
+        "--consumer-roles=billing",
+        "--keep-while=topic = 'open'",
+    ];
+    scenario.ok(&init).await;
+    assert_eq!(scenario.deliver(1).await, Ok(1));
+    scenario.ok(&["hold", "2027-03-01"]).await;
+    scenario.live_days(1).await;
+    let policy = policy_of(&scenario, "inbox").await;
+    let create = create_like(GUARDED, "events", "including all");
+    scenario.app.execute(&create).await;
+    move_days(&scenario, "", "inbox", "events").await;
+
+    adopt(&scenario, "events").await;
+    assert_eq!(policy_of(&scenario, "events").await, policy);
+    let duplicate = insert(1).replace("inbox", "events");
+    assert_eq!(
+        attempt(&scenario.admin.as_role("billing"), &duplicate).await,
+        Ok(0)
+    );
+    assert_eq!(scenario.problems().await, [""; 0]);
+    scenario.ok(&["release", "2027-03-01"]).await;
+}

@@ -1,0 +1,198 @@
+//! What each released format has stored opens whole. The fixtures are never edited.
+
+use chrono::TimeDelta;
+
+use super::*;
+use crate::support::{
+    Server,
+    filter::check_filter,
+    scenario::{insert_id, later_message_id},
+    traffic::{CREATE_WORK, Claim, Traffic, usual_claim},
+};
+
+/// The guarded inbox `inbox` with the messages 1 to 3, and the UUIDv7 inbox `events`.
+const VERSION_0_8: &str = include_str!("../../fixtures/version_0_8.sql");
+
+/// Each also has the adopted table `orders`, the consumer role `billing`, and a shortened policy.
+const REVISIONS: [&str; 2] = [
+    include_str!("../../fixtures/revision_2.sql"),
+    include_str!("../../fixtures/revision_3.sql"),
+];
+
+const SHORTENED: &str = "inbox: the retention period was shortened from 30 days to 1 day";
+
+/// A restore gives each table a new oid and new transaction ids. inboxd would notice that and
+/// rebuild the filter, which an upgrade in place gives it no reason to do. So this replaces the
+/// recorded values with those that the fixture's version would have recorded here.
+const UNDO_EFFECTS_OF_RESTORE: &str = r#"
+    update inboxd.partitions set table_oid = name::regclass::oid;
+    create temporary view guarded as
+    select tgrelid as inbox, tgfoid as guard, replace(tgfoid::regproc::text, 'guard', 'day') as day
+    from pg_trigger where tgname = 'inboxd_guard' and tgparentid = 0;
+    update pg_description
+    set description = regexp_replace(description, '(?<="table_version" ?: ?")[^"]*', (
+        select format('%s:%s', attrelid, xmin) from pg_attribute
+        where attrelid = inbox and attname = 'ctid'))
+    from guarded where objoid in (guard, day::regproc);
+    update pg_description
+    set description = regexp_replace(description, '\[.*\]', (
+        select json_agg(format('%s:%s/%s', inhrelid, pg_inherits.xmin, pg_trigger.xmin))::text
+        from pg_inherits join pg_trigger on tgrelid = inhrelid and tgname = 'inboxd_guard'
+        where inhparent = inbox))
+    from guarded where objoid = day::regproc;
+    drop view guarded"#;
+
+/// Loads a fixture an hour after its last run, so that no maintenance is due.
+async fn restore(scenario: Scenario, dump: &str) -> Scenario {
+    scenario.server.clock.step(TimeDelta::hours(49));
+    scenario.admin.execute("create role billing login").await;
+    scenario.app.psql(dump).await.unwrap();
+    scenario.admin.execute(UNDO_EFFECTS_OF_RESTORE).await;
+    scenario
+}
+
+/// The policies, the holds and the history, as the commands show them.
+async fn stored_data(scenario: &Scenario) -> (Vec<Value>, Vec<Value>) {
+    let status = scenario.inboxd(&["status", "--json"]).run().await.json();
+    let inboxes = status["inboxes"].as_array().unwrap().iter();
+    let policies = inboxes.map(|inbox| json!([inbox["name"], inbox["policy"]]));
+    (policies.collect(), scenario.events("command").await)
+}
+
+#[tokio::test]
+async fn the_inboxes_of_version_0_8_are_taken_over_under_traffic_with_their_filter() {
+    let scenario = restore(Scenario::empty().await, VERSION_0_8).await;
+    let filter = guard_state(&scenario).await["filter"].take();
+    assert_eq!(scenario.problems().await, [""; 0]);
+
+    scenario.app.execute(CREATE_WORK).await;
+    let traffic = Traffic::start(&scenario.app, usual_claim, 100).await;
+    let init = scenario.ok(&["init", "--json"]).await;
+    traffic.assert_processed_once(&scenario.app).await;
+
+    assert_eq!(init.steps().len(), 2, "{init:?}");
+    assert_eq!(init.done("upgrade"), ["events", "inbox"]);
+    assert_eq!(guard_state(&scenario).await["revision"], 4);
+    let has_owners_rights = "select prosecdef from pg_proc where proname ~ '^keep_while_'";
+    assert!(!scenario.app.value::<bool>(has_owners_rights).await);
+    assert_eq!(init.json()["status"]["problems"], json!([]));
+    assert_eq!(guard_state(&scenario).await["filter"], filter);
+    check_filter(&scenario.admin).await.unwrap();
+
+    // The next night copies the filter.
+    scenario.skip_days(1);
+    assert_eq!(scenario.run().await.done("reset_guard"), [""; 0]);
+    check_filter(&scenario.admin).await.unwrap();
+    for number in 1..=3 {
+        assert_eq!(scenario.deliver(number).await, Ok(0));
+    }
+    assert_history_has_no_warning(&scenario).await;
+}
+
+#[tokio::test]
+async fn the_data_of_each_revision_opens_whole_while_consumers_insert() {
+    let claims: [Claim; 3] = [
+        usual_claim,
+        |number| usual_claim(number + 1_000_000).replace("inbox", "orders"),
+        |number| {
+            let id = later_message_id(2, number + 100);
+            format!("insert into events (message_id, topic) values ('{id}', 'test')")
+        },
+    ];
+    for dump in REVISIONS {
+        let scenario = restore(Scenario::empty().await, dump).await;
+        let billing = scenario.admin.as_role("billing");
+        let mut traffics = Vec::new();
+        for (number, claim) in claims.into_iter().enumerate() {
+            // Each inbox has its own table `work`, which a role's search path chooses.
+            let role = format!("consumer_{number}");
+            let setup = format!(
+                "create role {role} login in role billing; create schema authorization {role}"
+            );
+            scenario.admin.execute(&setup).await;
+            let consumer = scenario.admin.as_role(&role);
+            consumer.execute(CREATE_WORK).await;
+            traffics.push((Traffic::start(&consumer, claim, 100).await, consumer));
+        }
+
+        assert_eq!(scenario.problems().await, [SHORTENED]);
+        let before = stored_data(&scenario).await;
+        let retentions = before.0.iter().map(|inbox| &inbox[1]["retention"]);
+        assert_eq!(Vec::from_iter(retentions), ["2days", "1day", "90days"]);
+        assert_eq!(before.1.len(), 4);
+        let run = scenario.run().await;
+        assert_eq!(
+            (run.done("reset_guard").len(), run.failures()),
+            (0, Vec::new())
+        );
+        assert_eq!(scenario.problems().await, [SHORTENED]);
+        assert_eq!(stored_data(&scenario).await, before);
+        for (traffic, consumer) in traffics {
+            traffic.assert_processed_once(&consumer).await;
+        }
+
+        for (inbox, day, number) in [("inbox", 0, 2), ("orders", 0, 9), ("events", 2, 3)] {
+            let duplicate = insert_id(later_message_id(day, number)).replace("inbox", inbox);
+            assert_eq!(attempt(&billing, &duplicate).await, Ok(0), "{inbox}");
+        }
+        let name = "select inboxd.register_consumer('orders', 'other')";
+        assert_eq!(billing.value::<String>(name).await, "invoices");
+
+        // The held day stays, and the others expire under their names.
+        scenario.live_days(3).await;
+        assert!(scenario.is_attached("inbox_2027_03_01").await);
+        assert!(!scenario.exists("inbox_2027_03_02").await);
+        assert!(!scenario.exists("events_2027_03_01").await);
+        scenario.ok(&["adopt", "--undo", "--inbox=orders"]).await;
+    }
+}
+
+#[tokio::test]
+async fn the_control_schema_of_each_format_becomes_that_of_a_new_database() {
+    let schema = async |scenario: &Scenario| {
+        scenario
+            .admin
+            .schema(&["--schema=inboxd", "--no-privileges"])
+            .await
+    };
+    let expected = schema(&Scenario::inbox().await).await;
+    for dump in [VERSION_0_8].into_iter().chain(REVISIONS) {
+        let scenario = restore(Scenario::empty().await, dump).await;
+        scenario.run().await;
+        assert_eq!(schema(&scenario).await, expected);
+    }
+}
+
+#[tokio::test]
+async fn an_inbox_that_is_renamed_before_the_first_run_of_this_version_keeps_its_record() {
+    let scenario = restore(Scenario::empty().await, REVISIONS[1]).await;
+    scenario
+        .app
+        .execute("alter table orders rename to sales; alter table events rename to log")
+        .await;
+    scenario.run().await;
+    assert_eq!(scenario.problems().await, [SHORTENED]);
+}
+
+#[tokio::test]
+#[ignore = "slow"]
+async fn a_subscriber_of_the_control_schema_keeps_replicating_through_its_migration() {
+    let settings = [
+        ("wal_level", "logical"),
+        ("wal_sender_timeout", "0"),
+        ("wal_receiver_timeout", "0"),
+    ];
+    let publisher = restore(Scenario::on(Server::start(&settings)).await, REVISIONS[1]).await;
+    let subscriber = restore(Scenario::on(Server::start(&settings)).await, REVISIONS[1]).await;
+    let publish = "create publication records for table inboxd.inboxes, inboxd.partitions";
+    publisher.admin.execute(publish).await;
+    let subscribe = format!(
+        "create subscription records connection '{}' publication records with (copy_data = off)",
+        publisher.admin.url
+    );
+    subscriber.admin.psql(&subscribe).await.unwrap();
+
+    publisher.live_days(1).await;
+    let new_row = "select from inboxd.partitions where name like '%inbox_2027_03_05'";
+    subscriber.wait_for(new_row).await;
+}
