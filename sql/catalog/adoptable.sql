@@ -96,19 +96,7 @@ bare_name (function, name) as materialized (
   from called, regexp_matches(prosrc, '(?<![.\w''])(?<!\.")\w+(?![.\w])', 'g') as word
   where probin is null and coalesce(proconfig::text, '') !~ 'search_path'
 ),
--- The words and operators in those functions, and in the functions that they call.
-word (name) as (
-  with recursive word (name) as (
-    select proname from called where oid in (select function from bare_name)
-    union
-    select coalesce(token[1], lower(token[2]))::name
-    from word
-    join pg_proc on proname = name and oid >= 16384 and probin is null
-    cross join regexp_matches(prosrc, '"([^"]+)"|(\w+|[-+*/<>=~!@#%^&|?]+)', 'g') as token
-  )
-  table word
-),
--- Their search_path begins with the table's schema, their own schemas, and the default path.
+-- The search_path to suggest for them: the table's schema, their own, and the default path.
 usual_schema (oid, position) as (
   select relnamespace, -1 from source
   union all
@@ -119,22 +107,6 @@ usual_schema (oid, position) as (
     (select setting.reset_val from pg_settings as setting where setting.name = 'search_path'), ', *'
   ) with ordinality as entry (name, position)
   join pg_namespace on entry.name in (nspname, quote_ident(nspname))
-),
--- A word that is not found there adds another schema, but none that a mere consumer owns.
-needed_schema (oid) as (
-  select distinct on (name) schema
-  from source, called, word
-  cross join lateral (
-    select oid, relnamespace from pg_class where relname = name
-    union select oid, pronamespace from pg_proc where proname = name
-    union select oid, typnamespace from pg_type where typname = name
-    union select oid, oprnamespace from pg_operator where oprname = name
-  ) as object (oid, schema)
-  join pg_namespace on pg_namespace.oid = schema and nspname !~ '^pg_' and object.oid >= 16384
-  left join usual_schema on usual_schema.oid = schema
-  where pg_has_role(nspowner, relowner, 'member') or pg_has_role(nspowner, proowner, 'member')
-    or not has_any_column_privilege(nspowner, source.oid, 'insert') or position is not null
-  order by name, position, schema
 ),
 
 -- The objects that cannot follow the table's name to an inbox. Those that can, but would be a
@@ -158,6 +130,18 @@ dependent (kind, name) as (
   from bare_name
   where exists (select from pg_class where relname = name and oid >= 16384)
     or (select min(oid) from pg_proc where proname = name) >= 16384
+  union
+  -- A label on the table, a partition, a column, the row type or an identity column's sequence.
+  select 'security_label',
+    format('for %I on %s %s', provider, replace(object.type, 'table ', ''), object.identity)
+  from source, pg_seclabel, pg_identify_object(classoid, objoid, objsubid) as object
+  where classoid = 'pg_type'::regclass and objoid = reltype
+    or classoid = 'pg_class'::regclass and objoid in (
+      select oid from tree
+      union all
+      select objid from pg_depend
+      where classid = 'pg_class'::regclass and refobjid = source.oid and deptype = 'i'
+    )
   union
   select 'partial_publication', quote_ident(pubname)
   from tree
@@ -249,9 +233,7 @@ select
   ) as leaves,
   array(select to_json(dependent) from dependent order by kind, name) as dependents,
   array(
-    select nspname
-    from (table usual_schema union all select oid, null from needed_schema) as listed
-    join pg_namespace using (oid)
+    select nspname from usual_schema join pg_namespace using (oid)
     where nspname !~ '^pg_'
     group by nspname order by min(position), nspname
   ) as schemas_for_functions,

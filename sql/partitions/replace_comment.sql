@@ -5,7 +5,8 @@ do $body$ begin
   if col_description({table_name}::regclass, coalesce((
     select attnum from pg_attribute where attrelid = {table_name}::regclass and attname = {column}
   ), 0)) is distinct from {old} then
-    raise object_in_use using message = format('%s has changed meanwhile', {table_name}::regclass);
+    raise object_in_use using message = format('%s has changed meanwhile', {table_name}::regclass),
+      hint = 'Another command or a maintenance run has changed it at the same time. Try again';
   end if;
   comment on {object} is {new};
 end $body$

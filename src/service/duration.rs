@@ -21,14 +21,6 @@ const MAX_DIGITS: usize = 10;
 
 const DAY: Duration = Duration::from_hours(24);
 
-/// The form in the database, in which 60 days are `1month 29days 13h 26m 24s`. It cannot change,
-/// because all versions of inboxd compare a stored policy with their own as text.
-pub(crate) mod stored {
-    pub(crate) use humantime_serde::serialize;
-
-    pub(crate) use super::deserialize;
-}
-
 /// Serializes a `Duration` or an `Option<Duration>` in days and smaller units, as in `90days 12h`.
 pub(crate) fn serialize<T, S>(duration: &T, serializer: S) -> Result<S::Ok, S::Error>
 where

@@ -155,9 +155,36 @@ pub(crate) fn shell_word(text: &str) -> String {
         .all(|c| c.is_alphanumeric() || "_.-/=".contains(c));
     if is_plain && !text.is_empty() {
         text.into()
-    } else {
+    } else if printable(text) == text {
         format!("'{}'", text.replace('\'', r"'\''"))
+    } else {
+        // Within `$'…'`, a shell turns the escapes back into their characters.
+        let quoted = text.replace('\\', r"\\").replace('\'', r"\'");
+        format!("$'{}'", one_line(&quoted))
     }
+}
+
+/// Escapes the characters with which a name or another user's text could control a terminal. Line
+/// breaks and tabs stay. JSON reads the escapes as the same characters.
+pub(crate) fn printable(text: &str) -> String {
+    escape(text, |character| matches!(character, '\n' | '\t'))
+}
+
+/// Like [`printable`], but also escapes line breaks and tabs, which could forge a line or a column.
+pub(crate) fn one_line(text: impl Display) -> String {
+    escape(&text.to_string(), |_| false)
+}
+
+fn escape(text: &str, is_allowed: impl Fn(char) -> bool) -> String {
+    let mut escaped = String::with_capacity(text.len());
+    for character in text.chars() {
+        match character {
+            _ if !character.is_control() || is_allowed(character) => escaped.push(character),
+            '\n' => escaped += r"\n",
+            _ => escaped += &format!(r"\u{:04x}", u32::from(character)),
+        }
+    }
+    escaped
 }
 
 #[cfg(test)]

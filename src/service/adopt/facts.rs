@@ -28,7 +28,7 @@ pub(super) struct Source {
     /// The table itself, or the partitions that hold its rows.
     pub(super) leaves: Vec<Leaf>,
     pub(super) dependents: Vec<Dependent>,
-    /// The `search_path` that the functions of its checks, indexes and triggers probably need.
+    /// The `search_path` to suggest for the functions of its checks, indexes and triggers.
     pub(super) schemas_for_functions: Vec<Identifier>,
     /// The indexes that are not unique, which the inbox gets too.
     pub(super) plain_indexes: Vec<QualifiedName>,
@@ -87,6 +87,7 @@ pub(super) enum DependentKind {
     PartialConstraint,
     PartitionTrigger,
     UnqualifiedFunction,
+    SecurityLabel,
     PartialPublication,
     PublicationException,
     Subscription,

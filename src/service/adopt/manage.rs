@@ -75,7 +75,7 @@ pub(super) async fn plan(
         report.add(predecessor.check_condition(request, session, table).await?);
     }
     report.add(refusals::check_owner(table));
-    report.add(refusals::check_incoming_foreign_keys(&source));
+    report.add(refusals::check_dependents_in_place(&source));
     report.add(refusals::check_last_bound(table, server.now));
     // Only the owner is sure to be allowed to read the ids.
     if report.is_ready() {

@@ -77,12 +77,13 @@ pub(super) fn check_table(table: &Parent, source: &Source) -> Vec<Finding> {
     found
 }
 
-/// Refuses a table that a foreign key references, even if only in one of its partitions.
-pub(super) fn check_incoming_foreign_keys(source: &Source) -> Vec<Finding> {
+/// Refuses the objects that also prevent an adoption in place, even if only a partition has them.
+pub(super) fn check_dependents_in_place(source: &Source) -> Vec<Finding> {
+    use DependentKind::{IncomingForeignKey, SecurityLabel};
     source
         .dependents
         .iter()
-        .filter(|dependent| matches!(dependent.kind, DependentKind::IncomingForeignKey))
+        .filter(|dependent| matches!(dependent.kind, IncomingForeignKey | SecurityLabel))
         .map(|dependent| explain_dependent(dependent, source))
         .collect()
 }
@@ -314,10 +315,20 @@ fn explain_dependent(dependent: &Dependent, source: &Source) -> Finding {
             ),
             // Unless `pg_temp` is listed, it comes first, and any role can create objects there.
             format!(
-                "Check that the following statement lists every schema that the function needs, \
-                 and that no consumer may create objects in one of them. Then run `alter function \
-                 {name} set search_path = {}, pg_temp`",
+                "Give the function a search_path, as in `alter function {name} set search_path = \
+                 {}, pg_temp`. The path must list every schema that the function needs, also for \
+                 the functions that it calls, and no consumer may create objects in one of them",
                 Sql::join(&source.schemas_for_functions, ", ")
+            ),
+        ),
+        DependentKind::SecurityLabel => Finding::refusal(
+            format!(
+                "the security label {name} would not protect the new partitions, which every \
+                 reader of the inbox may read directly"
+            ),
+            format!(
+                "Move the protected data to another table, or protect it with column privileges \
+                 or row-level security instead. Then run `security label {name} is null`"
             ),
         ),
         DependentKind::PartialPublication => Finding::refusal(

@@ -337,7 +337,7 @@ pub(super) fn print_progress(text: &str) {
 
 /// Asks on standard error, and fails unless the answer is yes.
 async fn confirm(question: String) -> Result<()> {
-    eprint!("{question} [y/N] ");
+    eprint!("{} [y/N] ", format::one_line(question));
     let mut answer = String::new();
     BufReader::new(tokio::io::stdin())
         .read_line(&mut answer)

@@ -8,7 +8,7 @@ use tracing::Instrument;
 use super::{
     arguments::{Arguments, Command, Serve},
     exit_code, first_look, inbox_commands, log, manual,
-    print::{Output, print_text, print_verbatim},
+    print::{Output, print_script, print_text, print_verbatim},
     printed_commands, texts,
 };
 use crate::service::{
@@ -63,7 +63,9 @@ async fn execute_once(arguments: &Arguments, stop: &CancellationToken) -> Result
     if arguments.json {
         print_verbatim(&output.json)?;
     } else if matches!(&arguments.command, Command::Adopt(options) if options.sql) {
-        print_verbatim(&printed_commands::complete(&output.text))?;
+        print_script(&printed_commands::complete(&output.text))?;
+    } else if matches!(arguments.command, Command::Init { dry_run: true, .. }) {
+        print_script(&output.text)?;
     } else if arguments.command.prints_verbatim() {
         print_verbatim(&output.text)?;
     } else {

@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 use super::{
     adopt_dialog,
     arguments::{Acknowledge, Adopt, Arguments, Command, Policy},
-    exit_code, log,
+    exit_code, log, name_hints,
     print::{Output, terminal_width},
     texts,
 };
@@ -33,6 +33,18 @@ use crate::service::{
 };
 
 pub(super) async fn execute(arguments: &Arguments, context: &Context) -> Result<Output> {
+    let mut context = context.clone();
+    let creates_inbox = matches!(arguments.command, Command::Init { .. } | Command::Adopt(_));
+    if creates_inbox && !context.scope.variables.is_empty() {
+        let mut session = context.database.connect().await?;
+        context = context.with_recorded_policies(&mut session).await;
+    }
+    let result = execute_command(arguments, &context).await;
+    name_hints::warn_about_similar_tables(&context, &result).await;
+    result
+}
+
+async fn execute_command(arguments: &Arguments, context: &Context) -> Result<Output> {
     match &arguments.command {
         Command::Init { dry_run: true, .. } => show_setup(context).await,
         Command::Init { .. } => init_and_run(context).await,

@@ -1,12 +1,17 @@
 //! Sets up logging to standard error, as text or as JSON.
 
-use std::io::{IsTerminal, Write};
+use std::{
+    fmt,
+    io::{IsTerminal, Write},
+};
 
 use anyhow::{Result, bail};
 use clap::CommandFactory;
+use tracing::field::Field;
 use tracing_subscriber::{
     EnvFilter,
     filter::{LevelFilter, filter_fn},
+    fmt::format::{Writer, debug_fn},
     prelude::*,
 };
 
@@ -17,6 +22,7 @@ use super::{
 use crate::service::{
     commands::policy::override_warning,
     config::{Config, LogFormat},
+    format,
     inbox::{QualifiedName, Scope},
 };
 
@@ -26,27 +32,39 @@ const LOG_VARIABLE: &str = "INBOXD_LOG";
 pub(super) fn start(arguments: &Arguments, config: &Config) -> Result<()> {
     let log = tracing_subscriber::fmt()
         .with_env_filter(build_filter(arguments, config)?)
-        .with_writer(std::io::stderr)
         // If standard error is closed, reporting the failed log write there would panic.
         .log_internal_errors(false)
         .with_ansi(std::io::stderr().is_terminal());
     let no_secrets = filter_fn(is_safe_to_log);
 
     if arguments.json || config.log.format == LogFormat::Json {
-        log.json().finish().with(no_secrets).init();
+        let log = log.json().with_writer(|| Stderr(format::printable));
+        log.finish().with(no_secrets).init();
     } else {
-        let log = log.with_target(false).with_writer(|| TextLog);
+        let log = log
+            .with_target(false)
+            .fmt_fields(debug_fn(write_field).delimited(" "))
+            .with_writer(|| Stderr(printed_commands::complete));
         log.finish().with(no_secrets).init();
     }
     Ok(())
 }
 
-/// Writes to standard error, and completes the commands in each event, which arrives in one piece.
-struct TextLog;
+/// Writes a field of the text log. A value can quote a name or a key, and must not forge a line.
+fn write_field(line: &mut Writer<'_>, field: &Field, value: &dyn fmt::Debug) -> fmt::Result {
+    let value = format::one_line(format_args!("{value:?}"));
+    match field.name() {
+        "message" => line.write_str(&value),
+        name => write!(line, "{name}={value}"),
+    }
+}
 
-impl Write for TextLog {
+/// Writes each event, which arrives in one piece, to standard error as this function rewrites it.
+struct Stderr(fn(&str) -> String);
+
+impl Write for Stderr {
     fn write(&mut self, event: &[u8]) -> std::io::Result<usize> {
-        let text = printed_commands::complete(&String::from_utf8_lossy(event));
+        let text = self.0(&String::from_utf8_lossy(event));
         std::io::stderr().write_all(text.as_bytes())?;
         Ok(event.len())
     }

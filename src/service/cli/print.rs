@@ -80,7 +80,7 @@ fn text_of_databases(outputs: &[(String, Output)]) -> String {
 /// because a script that reads it expects JSON in any case.
 pub(super) fn print_json_error(message: &str) {
     let error = json!({ "error": message });
-    let _ = writeln!(std::io::stderr(), "{error}");
+    let _ = writeln!(std::io::stderr(), "{}", format::one_line(&error));
     if !std::io::stdout().is_terminal() {
         // The command has failed already, and its error is on standard error.
         let _ = print_verbatim(&format!("{error:#}"));
@@ -96,7 +96,7 @@ pub(super) fn print_note(text: impl Display) {
 
 /// Prints a result that people read to standard output.
 pub(super) fn print_text(text: &str) -> Result<()> {
-    print_verbatim(&prepared_for(&std::io::stdout(), text))
+    write_line(&prepared_for(&std::io::stdout(), text))
 }
 
 /// The number of columns of standard output. `None` if it is redirected.
@@ -107,7 +107,7 @@ pub(super) fn terminal_width() -> Option<usize> {
 /// Completes the commands in a text, and wraps it. Redirected output is not wrapped, so that `grep`
 /// and log collectors get whole lines.
 fn prepared_for(stream: &impl IsTerminal, text: &str) -> String {
-    let text = printed_commands::complete(text);
+    let text = format::printable(&printed_commands::complete(text));
     if stream.is_terminal() {
         wrap::for_terminal(&text)
     } else {
@@ -115,8 +115,22 @@ fn prepared_for(stream: &impl IsTerminal, text: &str) -> String {
     }
 }
 
-/// Prints JSON, a script or data to standard output, with exactly one line break at its end.
+/// Prints JSON or data to standard output, without wrapping it or completing its commands.
 pub(super) fn print_verbatim(text: &str) -> Result<()> {
+    write_line(&format::printable(text))
+}
+
+/// Prints SQL. Its names are escaped only on a terminal, because `psql` needs them as they are.
+pub(super) fn print_script(script: &str) -> Result<()> {
+    if std::io::stdout().is_terminal() {
+        print_verbatim(script)
+    } else {
+        write_line(script)
+    }
+}
+
+/// Writes to standard output, with exactly one line break at the end.
+fn write_line(text: &str) -> Result<()> {
     match writeln!(std::io::stdout(), "{}", text.trim_end()) {
         // A closed pipe is not an error: it is normal in `inboxd plan | head`.
         Err(error) if error.kind() == ErrorKind::BrokenPipe => Ok(()),

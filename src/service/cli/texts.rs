@@ -16,7 +16,7 @@ use crate::service::{
         preview::{Plan, PlannedStep},
         unmanage::Unmanaged,
     },
-    format::{self, date, list, rounded, time},
+    format::{self, date, list, one_line, rounded, time},
     health::{InboxView, PartitionView, Problem, Snapshot, Status},
     inbox::{Day, Inbox, PartitionBy, Policy, QualifiedName},
     inspect,
@@ -79,7 +79,7 @@ pub(super) fn inherited_policy(inbox: &Inbox, context: &Context) -> String {
     for ((setting, value), (_, default)) in zip(rows(inbox.policy()), rows(&fresh)) {
         if value != default {
             // The stored copy of a policy is untrusted.
-            inherited.push(format!("{setting} of {value}").replace(char::is_control, " "));
+            inherited.push(format!("{setting} of {}", one_line(value)));
             let argument = if default == "-" { "" } else { &default };
             reset = reset.with_option(&setting.replace('_', "-"), argument);
         }
@@ -284,14 +284,15 @@ pub(super) fn adopt_again(command: &str) -> String {
 
 fn step_line(record: &StepRecord) -> String {
     let step = &record.step;
-    match &record.outcome {
-        StepOutcome::Done => format!("{step}: {}\n", step.reason),
-        StepOutcome::Failed(error) => format!("{step}: FAILED: {error}\n"),
+    let line = match &record.outcome {
+        StepOutcome::Done => format!("{step}: {}", step.reason),
+        StepOutcome::Failed(error) => format!("{step}: FAILED: {error}"),
         StepOutcome::Postponed => {
-            format!("{step}: postponed, because the removal could cancel a query on a standby\n")
+            format!("{step}: postponed, because the removal could cancel a query on a standby")
         }
-        StepOutcome::Kept(_) => format!("{} {KEPT}\n", step.table()),
-    }
+        StepOutcome::Kept(_) => format!("{} {KEPT}", step.table()),
+    };
+    one_line(line) + "\n"
 }
 
 /// Formats the result of `inboxd status`: the problems, and a table with a row for each inbox.
@@ -304,10 +305,10 @@ pub(super) fn status(snapshot: &Snapshot, terminal_width: Option<usize>) -> Stri
     }
     for inbox in &snapshot.inboxes {
         if let Some(accepted) = inbox.accepted_ids_text() {
-            text += &format!("{} {accepted}.\n", inbox.name);
+            text += &format!("{} {accepted}.\n", one_line(&inbox.name));
         }
         if let Some(progress) = inbox.filter_progress {
-            text += &format!("{}: {progress}.\n", inbox.name);
+            text += &format!("{}: {progress}.\n", one_line(&inbox.name));
         }
     }
     if let Some((run, now)) = snapshot.last_run.as_ref().zip(snapshot.observed_at) {
@@ -322,7 +323,7 @@ pub(super) fn status(snapshot: &Snapshot, terminal_width: Option<usize>) -> Stri
 }
 
 fn status_list_item(inbox: &InboxView) -> String {
-    let [name, status, key, retention, size, ahead, holds] = status_cells(inbox);
+    let [name, status, key, retention, size, ahead, holds] = status_cells(inbox).map(one_line);
     format!(
         "{name}: {status}\n  key: ({key}), retention: {retention}, size: {size}\n  \
          ahead: {ahead}, holds: {holds}\n"
@@ -353,7 +354,7 @@ fn table<const N: usize>(header: [&str; N], rows: impl Iterator<Item = [String; 
     let _ = writeln!(table, "{}", header.join("\t"));
     for cells in rows {
         // A cell can be untrusted, like the reason for a hold.
-        let cells = cells.map(|cell| cell.replace(char::is_control, " "));
+        let cells = cells.map(one_line);
         let _ = writeln!(table, "{}", cells.join("\t"));
     }
     let aligned = table.into_inner().unwrap_or_default();
@@ -398,7 +399,7 @@ pub(super) fn partitions(partitions: &[PartitionView]) -> String {
     let mut text = String::new();
     for of_inbox in partitions.chunk_by(|a, b| a.inbox == b.inbox) {
         let table = table(header, of_inbox.iter().map(partition_cells));
-        text += &format!("{}\n{table}\n", of_inbox[0].inbox);
+        text += &format!("{}\n{table}\n", one_line(&of_inbox[0].inbox));
     }
     text
 }
@@ -456,12 +457,13 @@ fn policy_rows(policy: &Policy, partition_by: PartitionBy) -> [(&'static str, St
 }
 
 fn policy_section(shown: &InboxPolicy) -> String {
+    let inbox = one_line(&shown.inbox);
     let mut text = match &shown.change {
-        Some(change) => format!("{}: {change}\n", shown.inbox),
-        None => format!("{}\n", shown.inbox),
+        Some(change) => format!("{inbox}: {change}\n"),
+        None => format!("{inbox}\n"),
     };
     for (name, value) in policy_rows(&shown.policy, shown.partition_by) {
-        text += &format!("  {name:SETTING_WIDTH$}{value}\n");
+        text += &format!("  {name:SETTING_WIDTH$}{}\n", one_line(value));
     }
     if let Some(effect) = &shown.accepted_ids {
         text += &format!("{effect}\n");
@@ -479,27 +481,22 @@ pub(super) fn history(events: &[Event], terminal_width: Option<usize>) -> String
     }
     // On a terminal, a description has lines of its own. For `grep`, it stays beside its time.
     let is_split = terminal_width.is_some();
-    let lines = events
-        .iter()
-        .rev()
-        .map(|event| event_lines(event, is_split));
-    let text: String = lines.collect();
-    // Keys and reasons are untrusted, so remove terminal escape codes and other controls.
-    text.replace(
-        |character: char| character.is_control() && character != '\n',
-        " ",
-    )
+    let oldest_first = events.iter().rev();
+    oldest_first
+        .map(|event| event_lines(event, is_split))
+        .collect()
 }
 
 fn event_lines(event: &Event, is_split: bool) -> String {
     let at = format::timestamp(event.at);
+    let description = one_line(&event.description);
     let mut text = if is_split {
-        format!("{at}  {}\n    {}", event.level, event.description)
+        format!("{at}  {}\n    {description}", event.level)
     } else {
-        format!("{at}  {:LEVEL_WIDTH$}  {}", event.level, event.description)
+        format!("{at}  {:LEVEL_WIDTH$}  {description}", event.level)
     };
     if let Some(by) = event.attribution() {
-        text += &format!(" ({by})");
+        text += &format!(" ({})", one_line(by));
     }
     text.push('\n');
     if let Some(detail) = &event.detail {
@@ -519,10 +516,10 @@ fn health_report(snapshot: &Snapshot, inboxes_text: &str) -> String {
     let mut text: String = snapshot.problems.iter().map(problem_paragraph).collect();
     text += inboxes_text;
     for advice in &snapshot.advice {
-        text += &format!("Advice: {}\n", advice.text);
+        text += &format!("Advice: {}\n", one_line(&advice.text));
     }
     if !snapshot.untested.is_empty() {
-        let names = list(&snapshot.untested);
+        let names = one_line(list(&snapshot.untested));
         text += &format!(
             "inboxd has not tested whether duplicates are detected in {names}. The test inserts a \
              stored message again and rolls the insert back. inboxd runs the test only if it is \
@@ -548,7 +545,7 @@ fn problem_paragraph(problem: &Problem) -> String {
     }
     let severity = problem.severity.to_string().to_uppercase();
     let details = indented(&problem.explanation(), "  ");
-    format!("{severity} {}\n{details}\n", problem.title)
+    format!("{severity} {}\n{details}\n", one_line(&problem.title))
 }
 
 fn inbox_summary(inbox: &InboxView, now: DateTime<Utc>) -> String {
@@ -557,12 +554,13 @@ fn inbox_summary(inbox: &InboxView, now: DateTime<Utc>) -> String {
         Status::Warning => "has a warning",
         Status::Failing => "is failing",
     };
+    let name = one_line(&inbox.name);
     match inbox.runway_seconds {
         Some(seconds) => {
             let runway = runway_text(TimeDelta::seconds(seconds), now);
-            format!("{} {status}. It has {runway}.\n", inbox.name)
+            format!("{name} {status}. It has {runway}.\n")
         }
-        None => format!("{} {status}.\n", inbox.name),
+        None => format!("{name} {status}.\n"),
     }
 }
 
@@ -603,11 +601,11 @@ pub(super) fn plan(plan: &Plan) -> String {
 fn planned_step_lines(planned: &PlannedStep) -> String {
     let step = &planned.step;
     if planned.is_kept {
-        return format!("  {} {KEPT}\n", step.table());
+        return format!("  {} {KEPT}\n", one_line(step.table()));
     }
-    let mut text = format!("  {step}: {}\n", step.reason);
+    let mut text = format!("  {}: {}\n", one_line(step), one_line(&step.reason));
     if !planned.locks.is_empty() {
-        let tables = list(&planned.locks);
+        let tables = one_line(list(&planned.locks));
         text += &format!("    briefly locks {tables}\n");
     }
     text
@@ -617,13 +615,14 @@ fn planned_step_lines(planned: &PlannedStep) -> String {
 pub(super) fn message(message: &Message) -> String {
     let mut text = format!(
         "Found the message in {}, in the partition {}.\n",
-        message.inbox, message.partition
+        one_line(&message.inbox),
+        one_line(&message.partition)
     );
     if let Some(note) = &message.note {
         text += &format!("{note}\n");
     }
     for (column, value) in &message.row {
-        text += &format!("  {column}: {value}\n");
+        text += &format!("  {}: {value}\n", one_line(column));
     }
     text
 }

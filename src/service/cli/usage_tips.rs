@@ -9,10 +9,19 @@ use clap::{
 };
 
 use super::arguments::Arguments;
-use crate::service::{config::redact, duration, format};
+use crate::{
+    name::InvalidTable,
+    service::{config::redact, duration, format},
+};
 
 const DATABASE_TIP: &str =
     "name the database with DATABASE_URL=postgres://user:password@host:port/database";
+
+const QUOTES_TIP: &str = "a shell removes double quotes, so put single quotes around them, as in \
+    --inbox '\"my-schema\".\"Inbox\"'";
+
+const KEY_TIP: &str = "if a key begins with -, write the flags first, then --, and then the key: \
+    `inboxd message -- KEY`";
 
 /// Commands and flags that inboxd does not have, and what to write instead.
 const GUESSES: &[(&[&str], &str)] = &[
@@ -137,9 +146,30 @@ pub(super) fn find(error: &clap::Error, words: &[String]) -> Option<String> {
     if error.source().is_some_and(<dyn Error>::is::<ParseIntError>) {
         return Some("write a whole number without a unit, such as 7".into());
     }
+    if error.source().is_some_and(<dyn Error>::is::<InvalidTable>) {
+        let value = error.get(ContextKind::InvalidValue)?.to_string();
+        let may_lack_quotes = !value.is_empty() && !value.contains('"');
+        return may_lack_quotes.then(|| QUOTES_TIP.into());
+    }
+
+    let program = Arguments::command();
+    let command = words
+        .iter()
+        .skip(1)
+        .find_map(|word| program.find_subcommand(word));
+    let takes_key = command.is_some_and(|command| command.get_name() == "message");
     let context = match error.kind() {
         ErrorKind::InvalidSubcommand => ContextKind::InvalidSubcommand,
         ErrorKind::UnknownArgument => ContextKind::InvalidArg,
+        // A key such as `-c7` has been taken for `--config 7`.
+        ErrorKind::MissingRequiredArgument if takes_key => {
+            let lacks_key = error
+                .get(ContextKind::InvalidArg)?
+                .to_string()
+                .contains("KEY");
+            let has_dash = words.iter().any(|word| word.starts_with("-c"));
+            return (lacks_key && has_dash).then(|| KEY_TIP.into());
+        }
         _ => return None,
     };
     let word = error.get(context)?.to_string();
@@ -147,19 +177,23 @@ pub(super) fn find(error: &clap::Error, words: &[String]) -> Option<String> {
         return Some(DATABASE_TIP.into());
     }
 
-    let program = Arguments::command();
     if error.kind() == ErrorKind::UnknownArgument && !word.starts_with('-') {
-        let mut words = words.iter().skip(1);
-        let command = words.find_map(|word| program.find_subcommand(word))?;
-        return tip_for_value(command, &word);
+        return tip_for_value(command?, &word);
     }
-    match GUESSES
+    if let Some(tip) = command.and_then(|command| tip_for_dash([&program, command], &word, words)) {
+        return Some(tip);
+    }
+    // clap names only the first letter of `-d7`, which is then no guess at `--dbname`.
+    let is_whole = word.starts_with("--") || words.contains(&word);
+    let guess = GUESSES
         .iter()
-        .find(|(guesses, _)| guesses.contains(&&*word))
-    {
+        .find(|(guesses, _)| guesses.contains(&&*word));
+    let tip = match guess.filter(|_| is_whole || !takes_key) {
         Some((_, tip)) => Some((*tip).into()),
-        None => tip_for_misplaced_flag(&program, word.strip_prefix("--")?),
-    }
+        None => tip_for_misplaced_flag(&program, &word),
+    };
+    let may_be_key = takes_key && error.get(ContextKind::SuggestedArg).is_none();
+    tip.or_else(|| may_be_key.then(|| KEY_TIP.into()))
 }
 
 /// Replaces clap's own tips with this one.
@@ -168,6 +202,16 @@ pub(super) fn show_in(error: &mut clap::Error, tip: String) {
     error.remove(ContextKind::SuggestedSubcommand);
     let tips = ContextValue::StyledStrs(vec![tip.into()]);
     error.insert(ContextKind::Suggested, tips);
+}
+
+/// clap takes a value that begins with `-` for flags. `word` is the first that it does not know.
+fn tip_for_dash(commands: [&clap::Command; 2], word: &str, words: &[String]) -> Option<String> {
+    let pair = words.windows(2).find(|pair| pair[1].starts_with(word))?;
+    let flag = pair[0].strip_prefix("--")?;
+    let mut arguments = commands.into_iter().flat_map(clap::Command::get_arguments);
+    arguments
+        .any(|argument| argument.get_long() == Some(flag) && argument.get_action().takes_values())
+        .then(|| format!("if the value begins with -, write --{flag}=VALUE"))
 }
 
 /// A value without a flag is most likely the table, or the length of a pause.
@@ -186,7 +230,8 @@ fn tip_for_value(command: &clap::Command, value: &str) -> Option<String> {
     Some(format!("write `inboxd {name} --{flag} {value}`"))
 }
 
-fn tip_for_misplaced_flag(program: &clap::Command, flag: &str) -> Option<String> {
+fn tip_for_misplaced_flag(program: &clap::Command, word: &str) -> Option<String> {
+    let flag = word.strip_prefix("--")?;
     let names: Vec<&str> = program
         .get_subcommands()
         .filter(|command| has_flag(command, flag))

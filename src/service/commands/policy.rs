@@ -9,10 +9,12 @@ use crate::clock;
 use crate::service::{
     error::{Error, Result},
     format,
-    inbox::{Inbox, InvalidSetting, Partition, PartitionBy, Policy, QualifiedName, Settings},
+    inbox::{
+        Inbox, InvalidSetting, Partition, PartitionBy, Policy, QualifiedName, Scope, Settings,
+    },
     plan::{Action, Conditions, plan},
     postgres::{Session, change_policy},
-    run::{Context, command::Command},
+    run::{Context, Observation, command::Command},
 };
 
 /// The policy of one inbox, after the command.
@@ -39,13 +41,12 @@ pub(crate) struct InboxPolicy {
 
 impl InboxPolicy {
     /// Describes a policy that the command has not changed.
-    fn new(context: &Context, inbox: &Inbox) -> Self {
+    fn new(scope: &Scope, inbox: &Inbox) -> Self {
         let policy = inbox.policy().clone();
-        let configured = context.scope.settings_for(inbox.name());
         Self {
             inbox: inbox.name().clone(),
             partition_by: inbox.partition_by,
-            pending_change: configured.pending_change(&policy),
+            pending_change: scope.pending_change(inbox.name(), &policy),
             loosening_warning: None,
             former_roles_warning: None,
             policy,
@@ -89,10 +90,10 @@ pub(crate) fn override_warning(change: &str) -> String {
 /// Returns the stored policy of each inbox in the scope. Fails if there is none.
 pub(crate) async fn show(context: &Context) -> Result<Vec<InboxPolicy>> {
     let mut session = context.database.connect().await?;
-    let inboxes = readable_inboxes(&mut session, context).await?;
+    let Observation { inboxes, scope, .. } = observe_policies(&mut session, context).await?;
     let policies = inboxes
         .iter()
-        .map(|inbox| InboxPolicy::new(context, inbox))
+        .map(|inbox| InboxPolicy::new(&scope, inbox))
         .collect();
     Ok(policies)
 }
@@ -104,18 +105,19 @@ pub(crate) async fn change_one(context: &Context, settings: &Settings) -> Result
     let observation = context.observe(&mut session).await?;
     // Without any inbox, the hint below would be wrong.
     observation.require_inbox(&context.scope)?;
+    let scope = observation.scope.clone();
     let inbox = observation
         .only_inbox(&context.scope)
         .map_err(|error| error.with_hint("To change all of them, add --all"))?;
     change_policy::check_fixed_settings(&inbox, settings)?;
-    change_inbox(&mut session, context, &inbox, settings).await
+    change_inbox(&mut session, context, &scope, &inbox, settings).await
 }
 
 /// Changes the policy of each inbox. After an error, repeating the command changes the rest.
 pub(crate) async fn change_all(context: &Context, settings: &Settings) -> Result<Vec<InboxPolicy>> {
     require_valid(settings)?;
     let mut session = context.database.connect().await?;
-    let inboxes = readable_inboxes(&mut session, context).await?;
+    let Observation { inboxes, scope, .. } = observe_policies(&mut session, context).await?;
     // Check all inboxes first, so that a fixed setting fails the command before any change.
     for inbox in &inboxes {
         change_policy::check_fixed_settings(inbox, settings)?;
@@ -127,7 +129,7 @@ pub(crate) async fn change_all(context: &Context, settings: &Settings) -> Result
             "could not change the policy of {}, so the inboxes after it were skipped",
             inbox.name()
         );
-        let policy = change_inbox(&mut session, context, inbox, settings)
+        let policy = change_inbox(&mut session, context, &scope, inbox, settings)
             .await
             .map_err(|error| error.context(attempt))?;
         policies.push(policy);
@@ -135,8 +137,8 @@ pub(crate) async fn change_all(context: &Context, settings: &Settings) -> Result
     Ok(policies)
 }
 
-/// Returns the inboxes in the scope. Fails if there is none, or if a policy cannot be read.
-async fn readable_inboxes(session: &mut Session, context: &Context) -> Result<Vec<Inbox>> {
+/// Reads the inboxes in the scope. Fails if there is none, or if a policy cannot be read.
+async fn observe_policies(session: &mut Session, context: &Context) -> Result<Observation> {
     let observation = context.observe(session).await?;
     observation.require_inbox(&context.scope)?;
     for inbox in &observation.inboxes {
@@ -144,7 +146,7 @@ async fn readable_inboxes(session: &mut Session, context: &Context) -> Result<Ve
             return Err(change_policy::unreadable_policy_error(inbox.name()));
         }
     }
-    Ok(observation.inboxes)
+    Ok(observation)
 }
 
 fn require_valid(settings: &Settings) -> Result<()> {
@@ -157,6 +159,7 @@ fn require_valid(settings: &Settings) -> Result<()> {
 async fn change_inbox(
     session: &mut Session,
     context: &Context,
+    scope: &Scope,
     inbox: &Inbox,
     settings: &Settings,
 ) -> Result<InboxPolicy> {
@@ -171,7 +174,7 @@ async fn change_inbox(
         former_roles_warning: change_policy::former_roles_warning(inbox, settings),
         change,
         accepted_ids: effect_on_accepted_ids(inbox, &changed, now),
-        ..InboxPolicy::new(context, &changed)
+        ..InboxPolicy::new(scope, &changed)
     })
 }
 

@@ -93,7 +93,7 @@ async fn preview_settings(
         if !apply_settings::is_pending(context, inbox) {
             continue;
         }
-        let settings = context.scope.settings_for(inbox.name());
+        let settings = observation.scope.settings_for(inbox.name());
         if let Err(error) = change_policy::check_fixed_settings(inbox, &settings) {
             tracing::warn!("a setting is ignored: {error}");
         }

@@ -102,14 +102,19 @@ impl Sources<'_> {
     /// Combines the settings for one database. Its own sections outrank the common ones, and flags
     /// and variables outrank both.
     pub(super) fn scope(&self, own_sections: Vec<Settings>) -> Scope {
-        let mut settings = self.inbox_sections.to_vec();
-        settings.extend(own_sections);
-        settings.push(self.overrides.variables.clone());
-        Scope {
-            settings,
+        let mut scope = Scope {
+            settings: [self.inbox_sections, &own_sections].concat(),
             flags: Box::new(self.overrides.flags.clone()),
-            only: None,
+            has_several_databases: self.databases.len() > 1,
+            ..Scope::default()
+        };
+        let variables = self.overrides.variables.clone();
+        if self.overrides.has_table_variable {
+            scope.settings.push(variables);
+        } else {
+            *scope.variables = variables;
         }
+        scope
     }
 
     fn require_database(&self, name: &str) -> Result<()> {

@@ -78,6 +78,8 @@ fn parse_section(path: &str, section: &Map<String, Value>, errors: &mut Vec<Stri
 pub(super) struct Overrides {
     pub(super) flags: Settings,
     pub(super) variables: Settings,
+    /// Whether `INBOXD_TABLE` assigns the variables to one table.
+    pub(super) has_table_variable: bool,
     /// Set if the variables were left out, because they belong to another table.
     pub(super) left_out_warning: Option<String>,
 }
@@ -94,6 +96,7 @@ pub(super) fn from_flags_and_variables(
     errors: &mut Vec<String>,
 ) -> Overrides {
     let mut variables = parse_variables(variables, errors);
+    let has_table_variable = variables.table.is_some();
     let mut left_out_warning = None;
     if let Some(chosen) = &flags.table {
         if let Some(other) = variables.table.as_ref().filter(|table| *table != chosen)
@@ -117,6 +120,7 @@ pub(super) fn from_flags_and_variables(
     Overrides {
         flags,
         variables,
+        has_table_variable,
         left_out_warning,
     }
 }

@@ -155,7 +155,12 @@ impl Checker {
             status: Status::of(&problems),
             observed_at: Some(observation.now),
             stale: false,
-            inboxes: InboxView::all(&observation, &self.statistics, &problems, &context.scope),
+            inboxes: InboxView::all(
+                &observation,
+                &self.statistics,
+                &problems,
+                &observation.scope,
+            ),
             untested: self.untestable_inboxes(&observation),
             problems,
             advice: observation.advice(),

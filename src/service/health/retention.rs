@@ -8,9 +8,9 @@ use chrono::{DateTime, TimeDelta, Utc};
 use super::{Problem, ProblemKind};
 use crate::service::{
     format,
-    inbox::{Day, Inbox, Partition, Policy, Safeguards, Settings},
+    inbox::{Day, Inbox, Partition, Policy, Safeguards, Scope, Settings},
     plan::removal_at,
-    run::command::Command,
+    run::{Observation, command::Command},
 };
 
 /// For this long after a change of the policy, replicas with the old settings may still be running.
@@ -20,12 +20,14 @@ const TIME_FOR_DEPLOYMENT: TimeDelta = TimeDelta::minutes(5);
 pub(super) fn problems(
     inbox: &Inbox,
     applied: Option<&Settings>,
-    now: DateTime<Utc>,
+    observation: &Observation,
     inboxd: &Command,
 ) -> Vec<Problem> {
+    let now = observation.now;
     let problems = [
         unknown_retention_problem(inbox, inboxd),
         stricter_configuration_problem(inbox, inboxd)
+            .or_else(|| ignored_variables_problem(inbox, &observation.scope, inboxd))
             .or_else(|| laxer_configuration_problem(inbox, applied?, now, inboxd)),
         loosened_policy_problem(inbox, now, inboxd),
     ];
@@ -92,6 +94,29 @@ fn stricter_configuration_problem(inbox: &Inbox, inboxd: &Command) -> Option<Pro
     )))
 }
 
+/// Warns if the variables for all inboxes are not stored, because this one would keep less.
+fn ignored_variables_problem(inbox: &Inbox, scope: &Scope, inboxd: &Command) -> Option<Problem> {
+    let wanted = scope.wanted_for(inbox.name());
+    let allowed = scope.settings_for(inbox.name()).apply_to(inbox.policy());
+    let ignored = laxer_values(&wanted, &allowed)?;
+
+    let summary = "an environment variable is ignored, because the inbox would keep less data";
+    let problem = Problem::warning(ProblemKind::PolicyMismatch, summary)
+        .detail(format!(
+            "A variable for all inboxes never makes one of several keep less, so inboxd does not \
+             store this change: {}.",
+            wanted.pending_change(&allowed)?
+        ))
+        .remedy(format!(
+            "If the stored policy is correct, remove the variable and restart inboxd. If the \
+             variable is correct, store its value with {}, or in all inboxes of the database with \
+             {}.",
+            policy_command(inbox, &ignored, inboxd),
+            with_values(inboxd.with("policy --all"), &ignored)
+        ));
+    Some(problem)
+}
+
 /// Warns if the next start of this process would overwrite the policy with one that keeps less.
 fn laxer_configuration_problem(
     inbox: &Inbox,
@@ -99,25 +124,17 @@ fn laxer_configuration_problem(
     now: DateTime<Utc>,
     inboxd: &Command,
 ) -> Option<Problem> {
-    let after_restart = applied.apply_to(inbox.policy());
-    let at_risk = Safeguards::of_policy(inbox.policy()).beyond(&after_restart);
+    let configured = laxer_values(applied, inbox.policy())?;
     let is_recent = |at: DateTime<Utc>| (now - at).abs() < TIME_FOR_DEPLOYMENT;
-    if at_risk.is_empty() || inbox.stored.changed_at.is_some_and(is_recent) {
+    if inbox.stored.changed_at.is_some_and(is_recent) {
         return None;
     }
 
-    // An empty `keep_while` removes the stored condition.
-    let configured = Safeguards {
-        retention: at_risk.retention.and(applied.retention),
-        removal_delay: at_risk.removal_delay.and(applied.removal_delay),
-        keep_while: at_risk.keep_while.and(applied.keep_while.clone()),
-        on_expiry: at_risk.on_expiry.and(applied.on_expiry),
-    };
     let summary = "a restart would make the stored policy keep less data";
     let problem = Problem::warning(ProblemKind::PolicyMismatch, summary)
         .detail(format!(
             "At its next start, this service will store the settings of its configuration: {}.",
-            after_restart.differences_from(inbox.policy())?
+            applied.pending_change(inbox.policy())?
         ))
         .remedy(format!(
             "If the stored policy is correct, change or remove these settings in the configuration \
@@ -126,6 +143,18 @@ fn laxer_configuration_problem(
             policy_command(inbox, &configured, inboxd)
         ));
     Some(problem)
+}
+
+/// The values of the settings that keep less than the policy does. `None` if there are none.
+fn laxer_values(settings: &Settings, policy: &Policy) -> Option<Safeguards> {
+    let at_risk = Safeguards::of_policy(policy).beyond(&settings.apply_to(policy));
+    // An empty `keep_while` removes the stored condition.
+    (!at_risk.is_empty()).then(|| Safeguards {
+        retention: at_risk.retention.and(settings.retention),
+        removal_delay: at_risk.removal_delay.and(settings.removal_delay),
+        keep_while: at_risk.keep_while.and(settings.keep_while.clone()),
+        on_expiry: at_risk.on_expiry.and(settings.on_expiry),
+    })
 }
 
 /// Warns that a change of the policy lets more data go, until a partition that it affects is gone.
@@ -222,7 +251,10 @@ fn describe_first_removal(inbox: &Inbox, now: DateTime<Utc>) -> Option<String> {
 
 /// Returns the `inboxd policy` command that stores these values.
 fn policy_command(inbox: &Inbox, values: &Safeguards, inboxd: &Command) -> Command {
-    let mut command = inboxd.with("policy").with_inbox(inbox.name());
+    with_values(inboxd.with("policy").with_inbox(inbox.name()), values)
+}
+
+fn with_values(mut command: Command, values: &Safeguards) -> Command {
     for (name, value) in arguments(values) {
         if let Some(value) = value {
             command = command.with_option(&name.replace('_', "-"), &value);

@@ -156,7 +156,7 @@ fn problems_of_inbox(inbox: &Inbox, evidence: &Evidence, inboxd: &Command) -> Ve
     }
     problems.extend(lock_table::shortage_problem(inbox, &observation.server));
     let applied = evidence.applied_settings.get(&inbox.stored.id);
-    problems.extend(retention::problems(inbox, applied, observation.now, inboxd));
+    problems.extend(retention::problems(inbox, applied, observation, inboxd));
     problems
 }
 

@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize, Serialize)]
 pub(crate) struct Expiry {
     /// The partition may be removed once this time reaches the policy's `removal_delay`.
-    #[serde(with = "crate::service::duration::stored")]
+    #[serde(with = "crate::service::duration")]
     pub(crate) lasted: Duration,
     pub(crate) last_seen: DateTime<Utc>,
     /// Whether a hold or the configuration of a process has kept the partition, so that `lasted`
@@ -41,7 +41,7 @@ pub(crate) struct GracePeriod {
     /// The first change of the policy since the partition expired.
     pub(crate) changed_at: Option<DateTime<Utc>>,
     /// The longest time between two runs that may remove the partition.
-    #[serde(with = "crate::service::duration::stored")]
+    #[serde(with = "crate::service::duration")]
     pub(crate) run_interval: Duration,
 }
 

@@ -8,7 +8,7 @@ use super::{
     BYPASSED, Bound, Column, DAY_COLUMN, Day, Defect, Doubled, Filter, FilterProgress, GuardDefect,
     GuardState, Identifier, Key, Loosening, ObjectNames, Owner, Parent, Partition, PartitionBy,
     Policy, QualifiedName, Range, Relation, RemovalRules, ReplicaIdentity, Safeguards, Settings,
-    Stage, StoredPolicy, marker,
+    Stage, StoredPolicy,
 };
 
 /// Everything that the planner and the health checks know about one inbox.
@@ -387,10 +387,7 @@ impl Inbox {
 
     /// Whether the column comment is up to date, that is, contains [`Self::stored`].
     pub(crate) fn is_policy_stored(&self) -> bool {
-        self.parent
-            .policy_comment
-            .as_ref()
-            .is_some_and(|comment| comment.contains(&marker::encode(&self.stored)))
+        self.parent.stored_policy().as_ref() == Some(&self.stored)
     }
 
     pub(crate) fn attached(&self) -> impl Iterator<Item = &Partition> {

@@ -15,9 +15,9 @@ use crate::service::duration;
 #[serde(default)]
 pub(crate) struct Safeguards {
     /// Existing inboxes have stored this value as `from`.
-    #[serde(rename = "from", with = "duration::stored")]
+    #[serde(rename = "from", with = "duration")]
     pub(crate) retention: Option<Duration>,
-    #[serde(with = "duration::stored", skip_serializing_if = "Option::is_none")]
+    #[serde(with = "duration", skip_serializing_if = "Option::is_none")]
     pub(crate) removal_delay: Option<Duration>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) keep_while: Option<String>,
@@ -41,6 +41,14 @@ impl Safeguards {
             removal_delay: Some(policy.removal_delay),
             keep_while: policy.keep_while.clone(),
             on_expiry: Some(policy.on_expiry),
+        }
+    }
+
+    /// Like [`Self::of_policy`], but an unknown retention, which removes nothing, is the longest.
+    pub(super) fn kept_by(policy: &Policy) -> Self {
+        Self {
+            retention: policy.retention.or(Some(Duration::MAX)),
+            ..Self::of_policy(policy)
         }
     }
 

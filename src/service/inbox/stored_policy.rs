@@ -49,15 +49,15 @@ pub(crate) struct StoredPolicy {
     pub(crate) removed_until: Bound,
 }
 
-/// A [`Policy`] with its durations in the form of [`duration::stored`].
+/// A [`Policy`] as it is stored. An unknown setting may be a safeguard, and makes it unreadable.
 #[derive(Deserialize, Serialize)]
 #[serde(remote = "Policy", deny_unknown_fields)]
 struct StoredForm {
-    #[serde(with = "duration::stored")]
+    #[serde(with = "duration")]
     retention: Option<Duration>,
     ahead: u16,
     on_expiry: OnExpiry,
-    #[serde(with = "duration::stored")]
+    #[serde(with = "duration")]
     removal_delay: Duration,
     consumer_roles: Vec<Identifier>,
     partition_schema: Identifier,
@@ -127,11 +127,14 @@ mod tests {
     }
 
     #[test]
-    fn a_long_retention_is_stored_as_earlier_versions_expect_it() {
+    fn a_retention_is_stored_in_days_and_also_read_in_months() {
         let mut stored = stored_policy();
         stored.policy.retention = Some(90 * DAY);
-        let expected = r#""retention":"2months 29days 2h 52m 48s""#;
-        assert!(stored.to_comment(None).contains(expected));
+        let comment = stored.to_comment(None);
+        assert!(comment.contains(r#""retention":"90days""#));
+
+        let in_months = comment.replace("90days", "2months 29days 2h 52m 48s");
+        assert_eq!(marker::decode(&in_months), Some(stored));
     }
 
     #[test]

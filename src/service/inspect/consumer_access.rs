@@ -39,10 +39,6 @@ fn logins_of<'a>(table: &'a Parent, group: Option<&Identifier>) -> Vec<&'a RoleF
 /// For each consumer role, chooses a member that can log in, to be stored with the policy. If all
 /// members lose their access later, the stored one stays, and the health check reports what it
 /// lacks. A consumer role that never had such a member gets no entry, and is not reported.
-///
-/// Older versions of inboxd must make the same choice, or two versions would keep overwriting each
-/// other's during an upgrade. The choice therefore ignores settings that make a login's inserts
-/// fail.
 pub(super) fn choose_logins(
     table: &Parent,
     stored: &StoredPolicy,
@@ -148,8 +144,8 @@ fn missing_for_login(table: &Parent, login: &Identifier, group: &Identifier) -> 
     let Some(role) = find_role(table, login) else {
         return vec![MissingAccess::Existence];
     };
-    // A person who inherits from the owner may have been recorded, by an older version or while the
-    // owner could not log in. That entry stays, because the owner is never recorded in its place.
+    // A person who inherits from the owner may have been recorded while the owner could not log in.
+    // That entry stays, because the owner is never recorded in its place.
     let logins = logins_of(table, Some(group));
     if logins.iter().any(|other| role.groups.contains(&other.name)) {
         return Vec::new();

@@ -24,7 +24,9 @@ pub(crate) use self::{
         outdated_functions,
     },
     guard_defects::{FILTER_COLUMNS, guard_signature},
-    object_privileges::{functions_with_wrong_privileges, relations_with_wrong_privileges},
+    object_privileges::{
+        former_readers, functions_with_wrong_privileges, relations_with_wrong_privileges,
+    },
     properties::adjustments,
     remembered::{Record, Remembered, TAKEN_DAYS},
     subscribers::{SubscriberRisk, publications_of, risky_publications},

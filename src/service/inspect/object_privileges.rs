@@ -29,6 +29,14 @@ pub(crate) fn relations_with_wrong_privileges(table: &Parent) -> Vec<&Relation> 
         .collect()
 }
 
+/// The roles that can read one of inboxd's tables, but are not among the inbox's readers.
+pub(crate) fn former_readers(table: &Parent) -> BTreeSet<&Identifier> {
+    let relations = relations_with_wrong_privileges(table);
+    let grants = relations.into_iter().flat_map(|relation| &relation.grants);
+    let reads = grants.filter(|grant| grant.privilege == "SELECT");
+    &reads.map(|grant| &grant.role).collect::<BTreeSet<_>>() - &table.readers()
+}
+
 /// Whether each of the readers has `select`, and nobody has anything else.
 fn grants_only_select(relation: &Relation, readers: &BTreeSet<&Identifier>) -> bool {
     let grants = &relation.grants;

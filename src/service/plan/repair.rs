@@ -96,6 +96,13 @@ pub(super) fn privileges(inbox: &Inbox) -> Option<Step> {
     ))
 }
 
+/// Plans the part of [`privileges`] that a pause must not delay.
+pub(super) fn revocations(inbox: &Inbox) -> Option<Step> {
+    let step = privileges(inbox).filter(|_| !inspect::former_readers(&inbox.parent).is_empty())?;
+    let reason = "revoke the privileges of roles that may no longer read the partitions".into();
+    Some(Step { reason, ..step })
+}
+
 #[cfg(test)]
 mod tests {
     use crate::service::{fixtures::*, inbox::ReplicaIdentity};

@@ -12,7 +12,7 @@ use crate::service::inbox::{GuardState, Inbox, Stage};
 ///    be parsed is left alone.
 /// 2. A detached partition that has not expired, or is on hold, is attached again. A removal that
 ///    is no longer due is undone. During a pause, only unfinished removals are undone, and the plan
-///    ends here, except for a filter that `inboxd repair` has asked for, and for rule 11.
+///    ends here, except for revokes, a filter that `inboxd repair` has asked for, and rule 11.
 /// 3. inboxd's objects get the inbox's read privileges, row-level security and replica identity.
 /// 4. Partitions cover today and the next `ahead` days without a gap. For UUIDv7 ids they also
 ///    reach back by `retention`, but a partition that was removed is never created again.
@@ -79,6 +79,7 @@ pub(crate) fn plan(inbox: &Inbox, conditions: Conditions) -> Vec<Step> {
 /// 2. Undoing an unfinished removal.
 /// 3. Building a filter that an operator has asked for, and removing those that its steps replace.
 /// 4. Counting doubled messages, if the filter is complete or an operator has asked for one.
+/// 5. Revoking the privileges of former readers.
 fn plan_during_pause(inbox: &Inbox, conditions: Conditions) -> Vec<Step> {
     let mut steps = Vec::new();
 
@@ -88,6 +89,7 @@ fn plan_during_pause(inbox: &Inbox, conditions: Conditions) -> Vec<Step> {
     if is_policy_lost_or_changed {
         steps.extend(store_policy(inbox));
     }
+    steps.extend(repair::revocations(inbox));
     steps.extend(reattach(inbox, conditions));
 
     if let Some(state) = &inbox.guard
@@ -190,8 +192,7 @@ mod tests {
                 => "a column of the message key was renamed";
             facts.role("billing").name = id("invoices") =>
                 "record the login role of each consumer role";
-            facts.table.policy_comment = Some(reformatted)
-                => "the stored policy was edited by hand";
+            facts.table.policy_comment = Some(reformatted) => "";
         }
 
         let mut inbox = Facts::by_message_id().inbox();
@@ -242,6 +243,8 @@ mod tests {
             facts.detach(20) => "";
             facts.trigger("inboxd_guard").is_enabled = false => "";
             facts.role("billing").name = id("invoices") => "";
+            facts.partition(20).grants.clear() => "";
+            facts.partition(20).grants.push(grant("analyst", "SELECT")) => "set privileges";
             facts.table.policy_comment = None => "store the policy";
             { facts.detach(18); facts.row(18).is_removing = true } => "attach 18";
             facts.change_guard(|state| state.is_filter_requested = true)

@@ -4,10 +4,10 @@
 //! overwriting each other's policy. The stored policy can therefore come to differ from the
 //! configuration. `inbox/safeguards.rs` makes sure that this removes nothing which either keeps.
 
-use super::Context;
+use super::{Context, Observation};
 use crate::service::{
     error::{ErrorKind, Result},
-    inbox::Inbox,
+    inbox::{Inbox, Scope},
     plan::{Action, Phase, Step},
     postgres::{Session, StepRecord, change_policy, store::runs::StepOutcome},
 };
@@ -34,14 +34,14 @@ pub(crate) fn has_settings(context: &Context, inbox: &Inbox) -> bool {
 pub(super) async fn apply(
     session: &mut Session,
     context: &Context,
-    inboxes: &[Inbox],
+    observation: &Observation,
 ) -> Result<Vec<StepRecord>> {
     let mut records = Vec::new();
-    for inbox in inboxes {
+    for inbox in &observation.inboxes {
         if !is_pending(context, inbox) || context.stop.is_cancelled() {
             continue;
         }
-        records.extend(apply_to_inbox(session, context, inbox).await?);
+        records.extend(apply_to_inbox(session, context, &observation.scope, inbox).await?);
     }
     Ok(records)
 }
@@ -50,9 +50,10 @@ pub(super) async fn apply(
 async fn apply_to_inbox(
     session: &mut Session,
     context: &Context,
+    scope: &Scope,
     inbox: &Inbox,
 ) -> Result<Option<StepRecord>> {
-    let settings = context.scope.settings_for(inbox.name());
+    let settings = scope.settings_for(inbox.name());
     if let Err(error) = change_policy::check_fixed_settings(inbox, &settings) {
         tracing::warn!("a configured setting is ignored: {error}");
     }
@@ -65,7 +66,7 @@ async fn apply_to_inbox(
             context
                 .memory()
                 .applied_settings
-                .insert(inbox.stored.id, settings);
+                .insert(inbox.stored.id, scope.wanted_for(inbox.name()));
             Ok(description.map(|reason| policy_step_record(inbox, &reason, StepOutcome::Done)))
         }
         Err(error) if error.kind == ErrorKind::Unreachable => Err(error),

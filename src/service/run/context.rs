@@ -71,6 +71,17 @@ impl Context {
         self
     }
 
+    /// Returns a copy for a command that creates an inbox. Its scope has the recorded policies,
+    /// which show whether there are other inboxes, and what the new one inherits.
+    pub(crate) async fn with_recorded_policies(&self, session: &mut Session) -> Self {
+        // The command itself explains why the schema `inboxd` cannot be read.
+        let remembered = store::remembered_if_present(session).await;
+        let copies = remembered.unwrap_or_default().inboxes.into_iter();
+        let mut context = self.clone();
+        context.scope.policies = copies.map(|copy| (copy.table, copy.policy)).collect();
+        context
+    }
+
     /// Reads the server and the inboxes in the scope. It also updates this process's memory of
     /// deduplication gaps: see [`Self::note_gaps`].
     pub(crate) async fn observe(&self, session: &mut Session) -> Result<Observation> {

@@ -8,7 +8,9 @@ use uuid::Uuid;
 use super::clock_check;
 use crate::service::{
     error::{Error, ErrorKind, Result},
-    inbox::{Advice, Defect, Inbox, Parent, PartitionRow, QualifiedName, Scope, Wraparound},
+    inbox::{
+        Advice, Defect, Inbox, Parent, PartitionRow, QualifiedName, Safeguards, Scope, Wraparound,
+    },
     inspect::{Candidates, Discovered, Remembered, UnusableTable, discover},
     plan::{self, Conditions},
     postgres::{
@@ -37,6 +39,8 @@ pub(crate) struct Observation {
     pub(crate) max_postponement: Duration,
     /// The problems and deduplication gaps that have been recorded, and have not ended.
     pub(crate) open_problems: Vec<OpenProblem>,
+    /// The scope of the process, with the policies of all inboxes of the database.
+    pub(crate) scope: Scope,
     pub(crate) inboxes: Vec<Inbox>,
     pub(crate) unusable_tables: Vec<UnusableTable>,
     /// See [`Discovered`] for these two. They are not limited to the scope.
@@ -113,6 +117,7 @@ impl Metadata {
             scope,
             now,
         );
+        let scope = with_policies(scope, &inboxes, &unusable_tables);
         inboxes.retain(|inbox| scope.includes(inbox.name()));
         unusable_tables.retain(|table| scope.includes(&table.name));
 
@@ -120,6 +125,8 @@ impl Metadata {
         let pause = store.pause().await?;
         let open_problems = store.open_problems().await?;
         for inbox in &mut inboxes {
+            // Only now is it known whether the inbox is one of several.
+            inbox.configured = Safeguards::of_settings(&scope.wanted_for(inbox.name()));
             let gap = open_problems.iter().find(|it| it.key == gap_key(inbox));
             inbox.has_failed_test = gap.is_some_and(OpenProblem::is_failed_test);
         }
@@ -131,6 +138,7 @@ impl Metadata {
             pause,
             open_problems,
             resumed_at: self.resumed_at,
+            scope,
             inboxes,
             unusable_tables,
             taken_days,
@@ -138,6 +146,20 @@ impl Metadata {
             schedule_interval: None,
             max_postponement: Duration::ZERO,
         })
+    }
+}
+
+/// An inbox that is broken or missing counts too, or its neighbour would be the only one.
+fn with_policies(scope: &Scope, inboxes: &[Inbox], unusable: &[UnusableTable]) -> Scope {
+    let former = unusable
+        .iter()
+        .filter_map(|table| Some((table.name.clone(), table.former_policy.clone()?)));
+    let present = inboxes
+        .iter()
+        .map(|inbox| (inbox.name().clone(), inbox.policy().clone()));
+    Scope {
+        policies: former.chain(present).collect(),
+        ..scope.clone()
     }
 }
 

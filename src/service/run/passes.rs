@@ -313,8 +313,8 @@ impl Run {
         if !self.context.scope.has_settings() {
             return Ok(());
         }
-        let inboxes = self.context.observe(&mut self.session).await?.inboxes;
-        let records = apply_settings::apply(&mut self.session, &self.context, &inboxes).await?;
+        let observation = self.context.observe(&mut self.session).await?;
+        let records = apply_settings::apply(&mut self.session, &self.context, &observation).await?;
         for record in &records {
             if record.error().is_none() {
                 self.journal.note_success(&record.step, History::Policy);

@@ -109,12 +109,12 @@ pub(crate) async fn store_observation(
     for inbox in observation.restored_inboxes() {
         store.write(vec![restore_event(inbox).insert_sql()]).await?;
     }
-    store.share_with(&tables).await?;
     // A pause may protect a replication that any DDL would break.
-    if observation.pause.is_none()
-        && let Err(error) = store.upgrade().await
-    {
-        tracing::warn!(%error, "could not upgrade the schema inboxd");
+    if observation.pause.is_none() {
+        store.share_with(&tables).await?;
+        if let Err(error) = store.upgrade().await {
+            tracing::warn!(%error, "could not upgrade the schema inboxd");
+        }
     }
     request_doubled_counts(&mut store, context, observation).await?;
 

@@ -137,8 +137,7 @@ fn log_event(event: &Event) {
         run,
         ..
     } = event;
-    // An event may quote a message's key, whose line breaks could forge lines in the log.
-    let text = event.description.replace(char::is_control, " ");
+    let text = &event.description;
 
     match event.level {
         Level::Info => tracing::info!(event = %kind, actor, reason, detail, run, "{text}"),

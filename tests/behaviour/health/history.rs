@@ -211,5 +211,5 @@ async fn a_reason_cannot_control_the_terminal() {
         .ok(&["pause", "--for=1h", "--reason=a\x1b[2J"])
         .await;
     let history = scenario.ok(&["history"]).await.stdout;
-    assert!(history.contains("a [2J"), "{history:?}");
+    assert!(history.contains(r"a\u001b[2J"), "{history:?}");
 }

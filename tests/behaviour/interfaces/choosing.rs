@@ -101,10 +101,10 @@ async fn the_variables_of_one_table_are_not_carried_to_another() {
     }
 
     // Without INBOXD_TABLE, they follow the flag.
-    run(&scenario, "run --inbox=new", &variables[1..])
+    run(&scenario, "run --inbox=new", &[("INBOXD_RETENTION", "99d")])
         .await
         .success();
-    assert_eq!(policy(&scenario, "new").await["retention"], "2days");
+    assert_eq!(policy(&scenario, "new").await["retention"], "99days");
     assert_eq!(policy(&scenario, "inbox").await["retention"], "90days");
 }
 
@@ -115,12 +115,14 @@ async fn init_and_adopt_warn_if_the_configuration_will_override_one_of_their_fla
     scenario.app.execute(table).await;
     let warning = "will override this policy: retention changes from 90 days to 14 days";
     for (line, is_overridden) in [
+        ("adopt --inbox=legacy --dry-run --retention=90d", true),
         ("init --dry-run --retention=90d", true),
         ("init --ahead=1", false),
         ("init --retention=14d", false),
         ("init --retention=90d", true),
-        ("adopt --inbox=legacy --dry-run --retention=90d", true),
-        ("adopt --inbox=legacy --yes --retention=90d", true),
+        // The variable does not shorten the retention of one of several inboxes.
+        ("adopt --inbox=legacy --dry-run --retention=90d", false),
+        ("adopt --inbox=legacy --yes --retention=90d", false),
     ] {
         let output = run(&scenario, line, &[("INBOXD_RETENTION", "14d")]).await;
         let log = output.success().stderr;

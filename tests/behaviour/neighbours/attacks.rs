@@ -20,13 +20,7 @@ async fn attack(consumer: &Database, statements: &str) -> Result<u64, String> {
 
 #[tokio::test]
 async fn the_remedy_for_a_function_without_a_search_path_keeps_inserts_working_and_is_safe() {
-    for (schema, expected) in [
-        ("public", r#"= "public", pg_temp"#),
-        (
-            r#""Lookup Tables""#,
-            r#"= "public", "Lookup Tables", pg_temp"#,
-        ),
-    ] {
+    for schema in ["public", r#""Lookup Tables""#] {
         let scenario = Scenario::empty().await;
         // The consumer owns the schema that `"$user"` means, with a name from the function.
         let roles = r#"alter role app set search_path = "$user", public;
@@ -50,7 +44,9 @@ async fn the_remedy_for_a_function_without_a_search_path_keeps_inserts_working_a
         let refusal = scenario.inboxd(&adopt).run().await.stderr;
         let mut commands = refusal.split('`');
         let remedy = commands.find(|it| it.starts_with("alter function"));
-        scenario.app.execute(remedy.expect(&refusal)).await;
+        let complete = format!("{schema}, pg_temp");
+        let remedy = remedy.expect(&refusal).replace("pg_temp", &complete);
+        scenario.app.execute(&remedy).await;
         scenario.ok(&adopt).await;
 
         let mallory = scenario.admin.as_role("mallory");
@@ -60,6 +56,7 @@ async fn the_remedy_for_a_function_without_a_search_path_keeps_inserts_working_a
             grant select on pg_temp.topics to public";
         let duplicate = format!("{view}; {}", insert(1));
         assert_eq!(attack(&mallory, &duplicate).await, Ok(0));
+        let expected = r#"= "public", pg_temp`. The path must list every schema"#;
         assert!(refusal.contains(expected), "{refusal}");
     }
 }

@@ -7,13 +7,17 @@ mod attacks;
 mod dumps;
 mod dumps_in_progress;
 mod foreign_keys;
+mod labels;
+mod odd_names;
 mod partition_properties;
 mod replication;
 mod restores;
 mod restores_in_progress;
+mod revokes;
 mod roles;
 mod standbys;
 mod unusual_databases;
+mod variables;
 
 use crate::support::comparison::*;
 

@@ -240,6 +240,8 @@ fn check_dependent(Dependent { kind, name }: &Dependent) -> Option<Finding> {
         DependentKind::Rule | DependentKind::User => format!("{name} depends on the inbox"),
         DependentKind::PublicationException => return Some(refusals::publication_exception(name)),
         DependentKind::Subscription => return Some(refusals::subscription(name)),
+        // The undo compares the labels, like all other parts of the table's definition.
+        DependentKind::SecurityLabel => return None,
         // These prevent an adoption only.
         DependentKind::PartialConstraint
         | DependentKind::PartitionTrigger

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use crate::service::{
-    inbox::{Identifier, Parent, QualifiedName},
+    inbox::{Identifier, Parent, QualifiedName, Relation},
     postgres::{Sql, sql, sql_file},
 };
 
@@ -15,12 +15,7 @@ pub(crate) fn restrict_sql(inbox: &Parent, relations: Vec<&QualifiedName>) -> Ve
         return statements;
     }
 
-    let other_schemas: BTreeSet<Identifier> = relations
-        .iter()
-        .filter(|name| name.schema != inbox.name.schema)
-        .map(|name| Identifier(name.schema.clone()))
-        .collect();
-    for schema in other_schemas {
+    for schema in other_schemas(inbox, relations.iter().copied()) {
         statements.push(sql!(
             "grant usage on schema {schema} to {readers}",
             schema,
@@ -33,6 +28,54 @@ pub(crate) fn restrict_sql(inbox: &Parent, relations: Vec<&QualifiedName>) -> Ve
         readers
     ));
     statements
+}
+
+/// The schemas of these relations, except that of the inbox, whose privileges are the operator's.
+fn other_schemas<'a>(
+    inbox: &Parent,
+    relations: impl Iterator<Item = &'a QualifiedName>,
+) -> BTreeSet<Identifier> {
+    relations
+        .filter(|name| name.schema != inbox.name.schema)
+        .map(|name| Identifier(name.schema.clone()))
+        .collect()
+}
+
+/// Revokes all privileges of these roles on the relations, and leaves those of other roles alone.
+pub(crate) fn revoke_from_sql(relations: &[&Relation], roles: &BTreeSet<&Identifier>) -> Vec<Sql> {
+    let names: Vec<_> = relations.iter().map(|relation| &relation.name).collect();
+    let revoke = |role| sql!("revoke all on {names} from {role} cascade", names, role);
+    roles.iter().map(revoke).collect()
+}
+
+/// Revokes the `usage` that [`restrict_sql`] has granted to former readers, unless they need it.
+pub(crate) fn close_schemas_sql(inbox: &Parent, roles: &BTreeSet<&Identifier>) -> Vec<Sql> {
+    let mut statements = Vec::new();
+    for schema in other_schemas(inbox, inbox.our_relations().map(|it| &it.name)) {
+        for role in roles {
+            statements.push(sql!(
+                sql_file!("privileges/close_schema"),
+                schema,
+                role,
+                schema_name = schema.as_literal(),
+                role_name = role.as_literal(),
+            ));
+        }
+    }
+    statements
+}
+
+/// Takes the control schema away from former readers of this inbox that read no other inbox.
+pub(crate) fn close_control_schema_sql(inbox: &Parent, roles: &BTreeSet<&Identifier>) -> Vec<Sql> {
+    let close = |role: &&Identifier| {
+        sql!(
+            sql_file!("privileges/close_control_schema"),
+            role,
+            role_name = role.as_literal(),
+            inbox = inbox.oid,
+        )
+    };
+    roles.iter().map(close).collect()
 }
 
 pub(crate) fn revoke_all_on_relations_sql(relations: &[&QualifiedName]) -> Sql {

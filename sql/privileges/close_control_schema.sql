@@ -1,0 +1,22 @@
+-- close_control_schema: revokes what share_control_schema.sql has granted to a former reader of an
+-- inbox, unless it can read the partitions of another. inboxd grants a reader `select` on all
+-- tables and nothing else, so any other set of privileges is an owner's or a DBA's, and stays.
+do $body$
+declare
+  reader constant oid := coalesce((select oid from pg_roles where rolname = {role_name}), 0);
+begin
+  if (
+    select every(array['SELECT'] = array(
+      select privilege_type from aclexplode(relacl) where grantee = reader
+    ))
+    from pg_class where relnamespace = 'inboxd'::regnamespace and relkind = 'r'
+  ) and not exists (
+    select from pg_inherits
+    join pg_class on pg_class.oid = inhrelid and relname !~ '_filter_[0-9]+$'
+    cross join aclexplode(relacl)
+    where inhparent <> {inbox} and grantee = reader and privilege_type = 'SELECT'
+      and obj_description(inhrelid, 'pg_class') ~ 'Managed by inboxd'
+  ) then
+    revoke select on all tables in schema inboxd from {role} cascade;
+  end if;
+end $body$

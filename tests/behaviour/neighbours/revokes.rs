@@ -1,0 +1,127 @@
+//! A role that loses `select` on an inbox loses all that inboxd has granted to it, and no more.
+
+use crate::support::scenario::{FIRST_PARTITION, GUARDED, Scenario, UUIDV7, attempt, insert};
+
+const HISTORY: &str = "inboxd.events";
+
+/// An inbox that the role `analyst` may read.
+async fn with_reader(flags: &[&str]) -> Scenario {
+    let scenario = Scenario::inbox_with(&[flags, &["--ahead=1"]].concat()).await;
+    let roles = "create role analyst login; create role newcomer login";
+    scenario.admin.execute(roles).await;
+    change(&scenario, "grant select on inbox to analyst").await;
+    assert!(may_read(&scenario, "analyst", &partition()).await);
+    assert!(may_read(&scenario, "analyst", HISTORY).await);
+    scenario
+}
+
+fn partition() -> String {
+    format!("inboxd_partitions.{FIRST_PARTITION}")
+}
+
+/// Executes the statements, and then a run.
+async fn change(scenario: &Scenario, statements: &str) {
+    scenario.app.execute(statements).await;
+    assert_eq!(scenario.run().await.failures(), [""; 0]);
+}
+
+async fn may_read(scenario: &Scenario, role: &str, table: &str) -> bool {
+    let result = attempt(&scenario.admin.as_role(role), &format!("table {table}")).await;
+    result.map_err(|code| assert_eq!(code, "42501")).is_ok()
+}
+
+#[tokio::test]
+async fn a_former_reader_of_the_only_inbox_can_be_dropped() {
+    for mode in [GUARDED, UUIDV7] {
+        let scenario = with_reader(&[mode]).await;
+        scenario.live_days(1).await;
+        change(&scenario, "revoke select on inbox from analyst").await;
+        scenario.admin.execute("drop role analyst").await;
+
+        change(&scenario, "grant select on inbox to public").await;
+        assert!(may_read(&scenario, "newcomer", HISTORY).await);
+        let only_insert = "revoke select on inbox from public; grant insert on inbox to newcomer";
+        change(&scenario, only_insert).await;
+        assert!(!may_read(&scenario, "newcomer", HISTORY).await);
+        let newcomer = scenario.admin.as_role("newcomer");
+        assert_eq!(attempt(&newcomer, &insert(1)).await, Ok(0));
+        assert_eq!(attempt(&newcomer, &insert(2)).await, Ok(1));
+    }
+}
+
+#[tokio::test]
+async fn a_revoke_takes_effect_during_a_pause_and_a_grant_does_not() {
+    for mode in [GUARDED, UUIDV7] {
+        let scenario = with_reader(&[mode]).await;
+        let stayer = "create role backup login; grant select on inbox to backup";
+        scenario.admin.execute(stayer).await;
+        scenario.run().await;
+        scenario.ok(&["pause", "--for=1h"]).await;
+
+        let swap = "revoke select on inbox from analyst; grant select on inbox to newcomer";
+        change(&scenario, swap).await;
+        scenario.admin.execute("drop role analyst").await;
+        for table in [&partition(), HISTORY] {
+            assert!(may_read(&scenario, "backup", table).await);
+            assert!(!may_read(&scenario, "newcomer", table).await);
+        }
+        assert_eq!(scenario.run().await.steps(), [""; 0]);
+
+        change(&scenario, "alter table inbox enable row level security").await;
+        assert!(!may_read(&scenario, "backup", &partition()).await);
+
+        scenario.ok(&["resume"]).await;
+        change(&scenario, "alter table inbox disable row level security").await;
+        assert!(may_read(&scenario, "newcomer", &partition()).await);
+    }
+}
+
+#[tokio::test]
+async fn a_reader_of_another_inbox_keeps_both_schemas_until_it_loses_that_one_too() {
+    let scenario = with_reader(&[]).await;
+    scenario.ok(&["init", "--inbox=mail", "--ahead=1"]).await;
+    change(
+        &scenario,
+        "grant select on inbox, mail to analyst, newcomer",
+    )
+    .await;
+
+    let revoke = "revoke select on inbox from analyst, newcomer; revoke all on mail from newcomer";
+    scenario.app.execute(revoke).await;
+    scenario.ok(&["run", "--inbox=inbox"]).await;
+    for table in ["inboxd_partitions.mail_2027_03_01", HISTORY] {
+        assert!(may_read(&scenario, "analyst", table).await);
+    }
+
+    change(&scenario, "revoke select on mail from analyst").await;
+    scenario.admin.execute("drop role analyst, newcomer").await;
+}
+
+#[tokio::test]
+async fn the_grants_of_a_dba_are_spared() {
+    let scenario = with_reader(&[]).await;
+    let roles = "create role monitor login; create role operator login";
+    scenario.admin.execute(roles).await;
+    let grants = "create table inboxd_partitions.notes (note text);
+        grant select on inboxd_partitions.notes to analyst;
+        grant select on all tables in schema inboxd to monitor;
+        grant usage on schema inboxd_partitions to monitor;
+        grant select, insert on inbox to newcomer; grant select on inboxd.events to newcomer;
+        grant select on inbox to operator;
+        grant select, insert, update, delete on all tables in schema inboxd to operator";
+    change(&scenario, grants).await;
+    change(
+        &scenario,
+        "revoke all on inbox from analyst, newcomer, operator",
+    )
+    .await;
+
+    assert!(may_read(&scenario, "analyst", "inboxd_partitions.notes").await);
+    assert!(!may_read(&scenario, "analyst", HISTORY).await);
+    for role in ["monitor", "newcomer", "operator"] {
+        assert!(may_read(&scenario, role, HISTORY).await, "{role}");
+        assert!(!may_read(&scenario, role, &partition()).await, "{role}");
+    }
+    let usage = "select has_schema_privilege('monitor', 'inboxd_partitions', 'usage')";
+    assert!(scenario.admin.value::<bool>(usage).await);
+}
