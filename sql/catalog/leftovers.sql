@@ -1,6 +1,6 @@
--- leftovers: the filters, the sequence and the functions of a guard that no trigger uses any more,
--- in the order in which they can be dropped. The guard's comment names its inbox, so they are found
--- even if the table and inboxd's record of it are gone.
+-- leftovers: the filters, saved rows, sequence and functions of a guard that no trigger uses any
+-- more, in the order in which they can be dropped. The guard's comment names its inbox, so they are
+-- found even if the table and inboxd's record of it are gone.
 --
 --   set inboxd."table" = 'public.inbox';
 with guard as materialized (
@@ -19,16 +19,16 @@ candidate as (
   from guard join pg_class on relnamespace = our_schema and relowner = our_role
   where starts_with(relname, prefix) and case relkind
     when 'S' then relname = prefix || '_latest'
-    -- A partition with messages has the marker too, so the columns must be those of a filter.
-    else substr(relname, length(prefix) + 1) ~ '^_filter(_[0-9]+)?$'
-      and oid in (select attrelid from pg_attribute where attname = 'fingerprints')
+    -- A partition with messages has the marker too, so the columns must be ours.
+    else substr(relname, length(prefix) + 1) ~ '^_(filter(_[0-9]+)?|held_[0-9]+)$'
+      and oid in (select attrelid from pg_attribute where attname in ('fingerprints', 'saved_row'))
   end
   union all
   select guard, our_role, 'pg_proc', oid, 3
   from guard join pg_proc on pronamespace = our_schema and proowner = our_role
   cross join substr(proname, length(prefix) + 1) as suffix
   where pronargs = 0 and starts_with(proname, prefix) and (
-    suffix in ('_guard', '_day', '_keep_key')
+    suffix in ('_guard', '_day', '_keep_key', '_save_row')
     -- Spare these two if a UUIDv7 inbox, which has no inbox_day, has taken them over.
     or suffix in ('_note_change', '_check_ctid') and not exists (
       select from pg_trigger join pg_proc as used on used.oid = tgfoid

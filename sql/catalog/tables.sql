@@ -74,7 +74,8 @@ parent as materialized (
   ))
 ),
 
--- 2. The relations to describe: partitions, the guard's objects, and detached partitions.
+-- 2. The relations to describe: partitions, the guard's objects with the saved rows of holds, and
+-- detached partitions.
 member (oid, parent, purpose) as (
   select inhrelid, parent.oid, 'partition' from parent join pg_inherits on inhparent = parent.oid
   union all
@@ -84,7 +85,7 @@ member (oid, parent, purpose) as (
     select oid from pg_class
     where relname > (prefix || '_f')::name and relname < (prefix || '_m')::name
       and relnamespace = our_schema
-      and substr(relname, length(prefix) + 1) ~ '^_(latest|filter(_[0-9]+)?)$'
+      and substr(relname, length(prefix) + 1) ~ '^_(latest|filter(_[0-9]+)?|held_[0-9]+)$'
     offset 0  -- makes the planner use the index on relname
   ) as object
   union all
@@ -98,9 +99,9 @@ member (oid, parent, purpose) as (
   join pg_class using (oid)
   where current_setting('inboxd.only_names', true) is distinct from 'on'
     and not relispartition and relkind in ('r', 'p')
-    and relname !~ '_filter(_[0-9]+)?$'
+    and relname !~ '_filter(_[0-9]+)?$|_held_[0-9]{8}$'
 ),
--- For the Rust type `Descendant`: the partitions at all levels, and the filter tables.
+-- For the Rust type `Descendant`: the partitions at all levels, the filters and the saved rows.
 descendants as materialized (
   with recursive tree (oid, parent, purpose) as (
     select oid, parent, purpose from member
@@ -439,7 +440,7 @@ facts as (
         from pg_proc
         where pronamespace = our_schema and pronargs = 0 and proname = any (array[
           prefix || '_guard', prefix || '_day', prefix || '_keep_key', prefix || '_note_change',
-          prefix || '_check_ctid'
+          prefix || '_check_ctid', prefix || '_save_row'
         ]::name[])
       ),
       'relations', coalesce(of_guard.list, '[]')

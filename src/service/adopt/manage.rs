@@ -19,7 +19,8 @@ use crate::service::{
     error::{Error, Result},
     format,
     inbox::{
-        Bound, Day, Inbox, Key, Parent, Partition, Policy, Range, Relation, Settings, StoredPolicy,
+        Bound, Day, Inbox, Key, Parent, Partition, PartitionMarker, Policy, Range, Relation,
+        Settings, StoredPolicy,
     },
     plan::removal_at,
     postgres::{
@@ -215,9 +216,17 @@ fn management_step(
     ));
     for partition in &table.partition_relations {
         // A default partition has no range, and stays the user's. A marker may have holds.
-        if partition.range().is_some() && partition.marker().is_none() {
-            statements.push(comments::mark_sql(&partition.name));
+        if partition.range().is_none() || partition.marker().is_some() {
+            continue;
         }
+        }
+        // A former inbox has lost the names of its partitions, and they may have been renamed.
+        let marker = if inbox.parent.has_change_trigger(partition) {
+            PartitionMarker::default()
+        } else {
+            PartitionMarker::of_users_partition()
+        };
+        statements.push(comments::set_marker_sql(&partition.name, &marker));
     }
     // A table from `create table … (like …)` has the roles in its comment, but not their grants.
     for role in table.stored_consumer_roles() {

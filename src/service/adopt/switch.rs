@@ -13,7 +13,7 @@ use super::{
 use crate::service::{
     inbox::{
         Bound, Day, GuardState, Identifier, Inbox, Index, Key, Parent, Partition, PartitionBy,
-        QualifiedName, Range, ReplicaIdentity,
+        PartitionMarker, QualifiedName, Range, ReplicaIdentity,
     },
     plan::Target,
     postgres::{
@@ -312,7 +312,7 @@ impl Switch<'_> {
         };
         vec![
             partitions::attach_sql(&target, self.inbox),
-            comments::mark_sql(old),
+            comments::set_marker_sql(old, &PartitionMarker::named(old)),
         ]
     }
 

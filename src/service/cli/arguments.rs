@@ -165,14 +165,15 @@ pub(super) enum Command {
     },
     /// Keep a partition beyond the retention period.
     ///
-    /// This retention hold lasts until you release it. It does not keep every row in place: if a
-    /// message in the partition is delivered again, its row still moves to today's partition.
+    /// This retention hold lasts until you release it. Until then, a copy of each row that leaves
+    /// the partition is kept too, as when a message is delivered again and moves to today's.
     #[command(after_help = "Example:
   inboxd hold 2026-12-21 --reason \"audit of the December orders\"")]
     Hold(OnDay),
     /// Release the retention hold on a partition.
     ///
-    /// The partition is then removed as usual after it has expired.
+    /// The saved copies of its rows are dropped. The partition is removed as usual after it has
+    /// expired.
     Release(OnDay),
     /// Acknowledge a problem, so that it is no longer reported.
     ///
@@ -238,7 +239,7 @@ pub(super) enum Command {
         key: Vec<String>,
 
         /// Delete the message's row, so that its next delivery is processed again. Requires
-        /// `--reason`. Ignores retention holds.
+        /// `--reason`. Refuses a message in a held partition.
         #[arg(long, requires = "reason")]
         forget: bool,
 

@@ -238,10 +238,14 @@ pub(super) fn hold(hold: &Hold, day: Day) -> String {
             "The partition of {inbox} for {day} is kept until you release the retention hold."
         ),
     };
-    format!(
-        "{kept} If one of the held messages is delivered again, its row still moves to \
-         today's partition, which the hold does not cover."
-    )
+    match &hold.saved_rows {
+        Ok(Some(table)) => format!("{kept} A copy of each row that leaves it is saved in {table}."),
+        Ok(None) => kept,
+        Err(error) => format!(
+            "{kept} Rows that leave it are not saved until a maintenance run has added a trigger, \
+             or you have repeated this command. The trigger could not be added now: {error}"
+        ),
+    }
 }
 
 /// The line that names the earlier reason for a hold or a pause, unless it may have a password.

@@ -10,7 +10,7 @@ use crate::service::{
     inspect::wider_indexes,
     postgres::{
         Role, Script, Sql, Store, catalog, change_policy,
-        ddl::comments,
+        ddl::{comments, saved_rows},
         guard::Guard,
         run_lock,
         store::{doubled, partitions},
@@ -19,7 +19,8 @@ use crate::service::{
 };
 
 /// Accepts the loss of these days, and returns the inbox's name. A detached partition becomes an
-/// ordinary table. Fails, and changes nothing, if one of the days is not lost.
+/// ordinary table, and so do the saved rows of a held one that is detached or dropped. Fails, and
+/// changes nothing, if one of the days is not lost.
 pub(crate) async fn lost_partitions(context: &Context, days: &[Day]) -> Result<QualifiedName> {
     let (mut session, inbox) = context.open_inbox().await?;
     let name = inbox.name();
@@ -38,6 +39,9 @@ pub(crate) async fn lost_partitions(context: &Context, days: &[Day]) -> Result<Q
     for lost in inbox.lost(now) {
         if days.iter().any(|day| overlaps_day(lost, *day)) {
             statements.extend(forget_loss_sql(&inbox, lost)?);
+            if lost.stage != Stage::Attached {
+                statements.extend(saved_rows::give_up_sql(&inbox, lost));
+            }
         }
     }
 

@@ -3,14 +3,23 @@
 //!
 //! A hold is stored in the partition's comment, which the dropping transaction reads under a lock.
 //! So a hold that races with a drop either fails or saves the partition.
+//!
+//! The trigger that saves the partition's rows needs a stronger lock. Both commands try to change
+//! it afterwards, and leave that to a run if they cannot.
 
 use chrono::{DateTime, Utc};
 
 use crate::service::{
     error::{Error, Result},
     inbox::{Bound, Day, Inbox, Partition, PartitionMarker, QualifiedName},
-    plan::expiry_after_hold,
-    postgres::{Sql, catalog, ddl::comments, store::partitions},
+    inspect,
+    plan::{self, expiry_after_hold},
+    postgres::{
+        Session, Sql, catalog,
+        ddl::{comments, saved_rows},
+        steps,
+        store::partitions,
+    },
     run::Context,
 };
 
@@ -25,6 +34,9 @@ pub(crate) struct Hold {
     pub(crate) reason: String,
     /// The reason of an earlier hold on the day, if the new reason has replaced it.
     pub(crate) replaced_reason: Option<String>,
+    /// The table that saves the rows which leave the partition. `None` if the inbox can have no
+    /// triggers, and an error if a run has yet to create the table or its trigger.
+    pub(crate) saved_rows: Result<Option<QualifiedName>>,
 }
 
 /// Keeps a day's partition until it is released. Fails if inboxd would not remove that partition.
@@ -39,6 +51,7 @@ pub(crate) async fn hold(context: &Context, day: Day) -> Result<Hold> {
         adopted_table: None,
         reason: String::new(),
         replaced_reason: None,
+        saved_rows: Ok(None),
     };
     for (partition, mut marker) in marked_partitions(&inbox, day) {
         // Only an adopted table has no lower bound.
@@ -61,20 +74,63 @@ pub(crate) async fn hold(context: &Context, day: Day) -> Result<Hold> {
 
     statements.push(context.event_sql(Some(name), format!("hold {name} {day}")));
     session.execute_as(&inbox.parent.owner, statements).await?;
+    hold.saved_rows = begin_saving(context, &mut session, day).await;
     Ok(hold)
 }
 
-/// Ends the hold on a day and restarts its `removal_delay`. Returns the name of the inbox.
+/// Creates the table and the trigger for a held day, and returns the table's name.
+async fn begin_saving(
+    context: &Context,
+    session: &mut Session,
+    day: Day,
+) -> Result<Option<QualifiedName>> {
+    let observation = context.observe(session).await?;
+    let is_paused = observation.pause.is_some();
+    let inbox = observation.only_inbox(&context.scope)?;
+    for step in plan::save_held_rows(&inbox) {
+        if !step
+            .target()
+            .is_some_and(|it| it.range.overlaps(day.into()))
+        {
+            continue;
+        }
+        // Such a pause protects a subscriber, which would stop at the first row of a new table.
+        if is_paused && inspect::publishes_new_tables(&inbox) {
+            return Err(Error::invalid(
+                "maintenance is paused, and a publication would include the new table",
+            ));
+        }
+        steps::apply(session, &step.action, &inbox).await?;
+    }
+
+    let first_day = marked_partitions(&inbox, day).find_map(|(it, _)| it.range.day());
+    let names = inbox.parent.objects.as_ref().map(|objects| &objects.names);
+    Ok(names
+        .zip(first_day)
+        .map(|(names, day)| names.saved_rows(day)))
+}
+
+/// Ends the hold on a day, restarts its `removal_delay`, and removes its saved rows. Returns the name
+/// of the inbox.
 pub(crate) async fn release(context: &Context, day: Day) -> Result<QualifiedName> {
     let (mut session, inbox) = context.open_inbox().await?;
     let name = inbox.name();
     let now = catalog::server_state(&mut session).await?.now;
 
     let mut statements = Vec::new();
-    for (partition, mut marker) in marked_partitions(&inbox, day) {
-        if marker.holds.remove(&day).is_some() {
+    let partitions = inbox.partitions.iter();
+    for partition in partitions.filter(|it| it.is_held() && it.range.overlaps(day.into())) {
+        // A partition that is lost, or has lost its comment, is held only by its saved rows.
+        if let Some(mut marker) = partition.marker.clone() {
+            if marker.holds.remove(&day).is_none() {
+                continue;
+            }
             statements.extend(change_holds_sql(&inbox, partition, &marker, now));
+            if !marker.holds.is_empty() {
+                continue;
+            }
         }
+        statements.extend(saved_rows::release_sql(&inbox, partition));
     }
     if statements.is_empty() {
         return Err(Error::not_found(format!(
@@ -84,7 +140,20 @@ pub(crate) async fn release(context: &Context, day: Day) -> Result<QualifiedName
 
     statements.push(context.event_sql(Some(name), format!("release {name} {day}")));
     session.execute_as(&inbox.parent.owner, statements).await?;
+    if let Err(error) = remove_saved_rows(context, &mut session).await {
+        tracing::info!("The next maintenance run removes the saved rows, because of: {error}");
+    }
     Ok(name.clone())
+}
+
+/// Removes the released rows, unless a run has to make sure that this cancels no standby's dump.
+async fn remove_saved_rows(context: &Context, session: &mut Session) -> Result<()> {
+    let observation = context.observe(session).await?;
+    if observation.waits_for_standbys() {
+        return Ok(());
+    }
+    let inbox = observation.only_inbox(&context.scope)?;
+    steps::remove_saved_rows(session, &inbox).await
 }
 
 /// Refuses a day that is too old to be in the adopted table.

@@ -2,7 +2,7 @@
 //!
 //! The operator identifies the message by one value for each key column, in the key's order.
 
-use std::iter::zip;
+use std::{collections::BTreeMap, iter::zip};
 
 use uuid::{Uuid, fmt::Hyphenated};
 
@@ -10,16 +10,21 @@ use crate::consumer::MessageId;
 use crate::service::{
     error::{Error, ErrorKind, Result},
     format,
-    inbox::{Inbox, PartitionBy, time_of_uuid},
+    inbox::{Bound, Inbox, Partition, PartitionBy, QualifiedName, time_of_uuid},
     postgres::{
         Event, EventKind, Session,
         messages::{self, Deletion, Message},
     },
-    run::Context,
+    run::{Context, command::Command},
 };
 
 const FOUND_BY_HASH: &str = "The id is not a UUID, so inboxd has looked up its hash, which is what \
     the Rust library stores.";
+
+const NOT_FOUND: &str = "no message with this key was found";
+
+const UNKNOWN_MESSAGE: &str =
+    "no message with this key was found: its next delivery will be processed as a new message";
 
 struct Found {
     inbox: Inbox,
@@ -35,8 +40,8 @@ pub(crate) async fn find(context: &Context, key: &[String]) -> Result<Vec<Messag
     Ok(found.into_iter().map(|found| found.message).collect())
 }
 
-/// Deletes the message, and returns it. Fails unless exactly one inbox has the message, or if a
-/// transaction is processing it.
+/// Deletes the message, and returns it. Fails unless exactly one inbox has the message, if it is
+/// held, or if a transaction is processing it.
 pub(crate) async fn forget(context: &Context, key: &[String]) -> Result<Message> {
     let mut session = context.database.connect().await?;
     let mut found = search_inboxes(&mut session, context, key).await?;
@@ -49,16 +54,37 @@ pub(crate) async fn forget(context: &Context, key: &[String]) -> Result<Message>
     }
 
     let found = found.remove(0);
+    refuse_held_message(context, &found)?;
     let name = found.inbox.name();
     let description = format!("forget {name} {}", format::tuple(key));
     let event = Event::new(EventKind::Command, Some(name), description).by(&context.audit);
     match messages::delete(&mut session, &found.inbox, &found.key, event.insert_sql()).await? {
         Deletion::Deleted => Ok(found.message),
-        Deletion::NotFound => Err(unknown_message_error()),
+        Deletion::NotFound => Err(Error::not_found(UNKNOWN_MESSAGE)),
         Deletion::InProgress => Err(Error::new(
             ErrorKind::InProgress,
             "a transaction is currently processing this message: try again later",
         )),
+    }
+}
+
+fn refuse_held_message(context: &Context, found: &Found) -> Result<()> {
+    let Found { inbox, message, .. } = found;
+    // The table that stores the row may be one of an adopted table's own partitions.
+    let leaf = inbox
+        .parent
+        .attachments
+        .iter()
+        .find(|it| it.name == message.partition);
+    let has_message = |it: &&Partition| leaf.is_some_and(|leaf| leaf.partition == it.oid);
+    match inbox.attached().find(has_message) {
+        Some(partition) if partition.is_held() => Err(Error::invalid(format!(
+            "this message is in the partition {}, which has a retention hold: release it with {} \
+             first",
+            partition.name,
+            Command::for_database(&context.database).release(&partition.name)
+        ))),
+        Some(_) | None => Ok(()),
     }
 }
 
@@ -70,6 +96,7 @@ async fn search_inboxes(
     key: &[String],
 ) -> Result<Vec<Found>> {
     let observation = context.observe(session).await?;
+    let now = observation.now;
     let inboxes = match context.scope.only {
         Some(_) => vec![observation.only_inbox(&context.scope)?],
         None => observation.inboxes,
@@ -80,6 +107,7 @@ async fn search_inboxes(
     let mut mismatches = Vec::new();
     // Why a message that was not found must not be called a new one.
     let mut caveats = Vec::new();
+    let mut searched = BTreeMap::<_, Vec<_>>::new();
     for inbox in inboxes {
         match search_inbox(session, &inbox, key).await? {
             Search::Found(key, message) => found.push(Found {
@@ -87,7 +115,11 @@ async fn search_inboxes(
                 key,
                 message,
             }),
-            Search::NotFound => caveats.extend(explain_rejection(&inbox, key)),
+            Search::NotFound => {
+                caveats.extend(explain_rejection(&inbox, key));
+                let from = inbox.remembers_from(now);
+                searched.entry(from).or_default().push(inbox.name().clone());
+            }
             Search::KeyMismatch => {
                 let mismatch = explain_mismatch(&inbox, key);
                 if inbox.key.columns.len() == key.len() {
@@ -105,13 +137,33 @@ async fn search_inboxes(
     if !found.is_empty() {
         return Ok(found);
     }
-    if caveats.is_empty() {
-        return Err(unknown_message_error());
+    let mut sentences = vec![
+        if caveats.is_empty() {
+            UNKNOWN_MESSAGE
+        } else {
+            NOT_FOUND
+        }
+        .into(),
+    ];
+    sentences.extend(caveats);
+    sentences.extend(
+        searched
+            .iter()
+            .map(|(from, inboxes)| describe_memory(inboxes, *from)),
+    );
+    Err(Error::not_found(sentences.join(". ")))
+}
+
+/// Says how far back inboxes remember, because an expired message looks like an unknown one.
+fn describe_memory(inboxes: &[QualifiedName], from: Bound) -> String {
+    let inboxes = format::list(inboxes);
+    match from.instant() {
+        Some(from) => format!(
+            "The messages of {inboxes} are remembered from {} on, and older ones may have expired",
+            format::timestamp(from)
+        ),
+        None => format!("No message of {inboxes} has expired yet"),
     }
-    Err(Error::not_found(format!(
-        "no message with this key was found. {}",
-        caveats.join(". ")
-    )))
 }
 
 /// Says that a UUIDv7 inbox has no partition for this key. `None` if the inbox would accept it.
@@ -225,10 +277,4 @@ async fn search_key(session: &mut Session, inbox: &Inbox, key: &[String]) -> Res
         Err(error) if error.kind == ErrorKind::InvalidData => Ok(Search::KeyMismatch),
         Err(error) => Err(error),
     }
-}
-
-fn unknown_message_error() -> Error {
-    Error::not_found(
-        "no message with this key was found: its next delivery will be processed as a new message",
-    )
 }

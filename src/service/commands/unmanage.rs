@@ -78,6 +78,8 @@ pub(crate) async fn unmanage(context: &Context) -> Result<Unmanaged> {
         )));
     }
 
+    steps::remove_saved_rows(&mut session, &inbox).await?;
+
     let has_policy = !inbox.parent.has_unreadable_policy();
     let unmanaged = Unmanaged {
         inbox: inbox.name().clone(),

@@ -393,21 +393,24 @@ impl<'a> DueSteps<'a> {
         Some(problem)
     }
 
-    /// Warns if an old filter cannot be dropped. A lock on it, such as that of a dump, causes no
-    /// warning, because the table is small.
+    /// Warns if an old filter or released rows cannot be dropped. A lock, such as that of a dump,
+    /// causes no warning, because it ends by itself.
     fn blocked_filter_removal_problem(&self) -> Option<Problem> {
         let errors = self.errors_of_due_steps(Phase::RemoveFilter);
         let error = errors
             .into_iter()
             .find(|error| error.kind != ErrorKind::Busy)?;
 
-        let problem = Problem::warning(
-            ProblemKind::Removal,
-            "an old duplicate filter cannot be removed",
-        )
-        .detail(MESSAGES_UNAFFECTED)
-        .caused_by(&without_hint(error))
-        .remedy(REMOVE_CAUSE);
+        let is_filter = |step: &Step| matches!(step.action, Action::RemoveFilter { .. });
+        let summary = if self.due_steps(Phase::RemoveFilter).any(is_filter) {
+            "an old duplicate filter cannot be removed"
+        } else {
+            "the saved rows of a released retention hold cannot be removed"
+        };
+        let problem = Problem::warning(ProblemKind::Removal, summary)
+            .detail(MESSAGES_UNAFFECTED)
+            .caused_by(&without_hint(error))
+            .remedy(REMOVE_CAUSE);
         Some(problem)
     }
 

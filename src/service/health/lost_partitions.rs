@@ -1,19 +1,20 @@
 //! Reports partitions of today or earlier that somebody has dropped, truncated or detached. The
 //! inbox is failing until the partition is back or an operator has acknowledged the loss.
+//! It also warns about a held partition that can lose rows, because they are not being saved.
 
 use chrono::{DateTime, Utc};
 
 use super::{Problem, ProblemKind, due_steps::DueSteps, remedies};
 use crate::service::{
     format,
-    inbox::{Day, Inbox, Partition, PartitionBy, Stage},
-    plan::Phase,
+    inbox::{Day, Inbox, Partition, PartitionBy, SavedRows, Stage},
+    plan::{Phase, Step, save_held_rows},
     postgres::{Sql, ddl::comments, remedy_sql},
     run::{Observation, command::Command},
 };
 
-/// Returns up to two problems: one for the partitions whose messages are gone, and one for the
-/// partitions that are only detached.
+/// Returns up to three problems: for the partitions whose messages are gone, for those that are only
+/// detached, and for the held ones whose rows are not being saved.
 pub(super) fn problems(
     inbox: &Inbox,
     observation: &Observation,
@@ -44,7 +45,20 @@ pub(super) fn problems(
         due,
         inboxd,
     ));
+    problems.extend(unsaved_holds_problem(inbox, due));
     problems
+}
+
+fn unsaved_holds_problem(inbox: &Inbox, due: &DueSteps) -> Option<Problem> {
+    let steps = save_held_rows(inbox);
+    let tables: Vec<_> = steps.iter().map(Step::table).collect();
+    let summary = "the rows that leave a held partition are not being saved";
+    let problem = Problem::warning(ProblemKind::ChangeTrigger, summary).detail(format!(
+        "The trigger that saves them is missing on {}. If a held message is delivered again, its \
+         row moves to today's partition, and expires with that one.",
+        format::list(&tables)
+    ));
+    Some(due.with_cause_and_remedy(steps.first()?.phase, problem))
 }
 
 fn gone_partitions_problem(
@@ -57,7 +71,7 @@ fn gone_partitions_problem(
     let acknowledge = acknowledge_command(inbox, gone, inboxd);
     let tables: Vec<_> = gone.iter().map(|partition| &partition.name).collect();
 
-    let problem = Problem::failing(ProblemKind::LostPartition, summary)
+    let mut problem = Problem::failing(ProblemKind::LostPartition, summary)
         .detail(format!(
             "Somebody has dropped, truncated or detached {}. {}",
             format::list(&tables),
@@ -68,6 +82,14 @@ fn gone_partitions_problem(
              follow \"Restoring lost messages\" in docs/operations.md. It inserts at most 1,000 \
              messages in each transaction, because each of them takes a lock."
         ));
+    for held in gone.iter().filter(|partition| partition.has_saved_rows) {
+        if let Some(saved) = SavedRows::of_partition(held, &inbox.parent) {
+            problem = problem.detail(format!(
+                "{} had a retention hold. The rows that had left it before stay in {}.",
+                held.name, saved.table
+            ));
+        }
+    }
     Some(problem)
 }
 

@@ -196,8 +196,8 @@ fn consequence(defect: &Defect) -> String {
         Defect::Rules(_) => "Inserts with `on conflict` fail, and other inserts can be lost.",
         Defect::UnmarkedPartitions(_) => {
             "inboxd uses the comment to recognise its partitions and to store their state. Without \
-             its \"Managed by inboxd\" comment, the partition will never be removed. Its retention \
-             holds are lost, and inboxd cannot detect that it has been truncated."
+             its \"Managed by inboxd\" comment, the partition will never be removed, and inboxd \
+             cannot detect that it has been truncated."
         }
         Defect::UnloggedPartitions(_) => {
             "The rows of an unlogged partition are lost in a crash or a failover."

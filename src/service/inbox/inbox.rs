@@ -410,7 +410,7 @@ impl Inbox {
 
     /// Whether a partition was dropped, truncated or detached within its retention, and no operator
     /// has acknowledged that. An acknowledgement clears the damage or deletes the record of the
-    /// partition.
+    /// partition. A hold extends the retention, except for a partition that a run attaches again.
     pub(crate) fn is_lost(&self, partition: &Partition, now: DateTime<Utc>) -> bool {
         let has_lost_rows = match partition.stage {
             Stage::Attached => partition.is_damaged(),
@@ -430,7 +430,9 @@ impl Inbox {
         } else {
             self.removal_rules()
         };
-        has_lost_rows && !rules.has_expired(partition, now)
+        let comes_back = partition.stage != Stage::Attached && partition.marker.is_some();
+        has_lost_rows
+            && (!rules.has_expired(partition, now) || (partition.is_held() && !comes_back))
     }
 
     /// The partitions that are lost. See [`Inbox::is_lost`].
@@ -491,6 +493,18 @@ impl Inbox {
             }
         }
         Some(from.instant().unwrap_or(DateTime::UNIX_EPOCH))
+    }
+
+    /// The start of the unbroken series of complete partitions that ends with the present one.
+    pub(crate) fn remembers_from(&self, now: DateTime<Utc>) -> Bound {
+        let mut from = Bound::At(self.insert_time(now));
+        for partition in self.partitions.iter().rev() {
+            let is_complete = partition.stage == Stage::Attached && !partition.is_damaged();
+            if is_complete && partition.range.to >= from {
+                from = from.min(partition.range.from);
+            }
+        }
+        from
     }
 
     /// A time within the partition that a message inserted at `now` goes to.

@@ -10,11 +10,14 @@ use serde_json::Value;
 
 use super::{Day, QualifiedName};
 
-/// Every comment that inboxd writes starts with this text. Most partitions have only this text.
+/// Every comment that inboxd writes starts with this text.
 pub(crate) const MARKER: &str = "Managed by inboxd";
 
 /// The format version of the stored policy and guard state. Both must state it.
 pub(crate) const VERSION: u32 = 3;
+
+/// The format version of a [`PartitionMarker`]. The first format states none.
+const PARTITION_VERSION: u32 = 2;
 
 /// The oldest [`VERSION`] that this program takes over.
 const OLDEST_VERSION: u32 = 3;
@@ -105,6 +108,12 @@ pub(crate) struct FunctionMarker {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Deserialize, Serialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct PartitionMarker {
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) version: Option<u32>,
+    /// The name that inboxd has given the partition, and the only one under which it drops it.
+    /// `None` for one of the user's own partitions, and in the first format.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) name: Option<QualifiedName>,
     /// The days that an operator has protected from removal, each with the reason. There can be
     /// several, because an adopted table is one partition with many days.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
@@ -123,17 +132,20 @@ impl PartitionMarker {
         }
     }
 
-    /// Every comment with which a partition may be removed. A removal compares them as texts.
-    pub(crate) fn removable_comments() -> Vec<String> {
-        // This names all fields, so that a new one does not compile until it is considered here.
-        let without_holds = |is_damaged| Self {
-            holds: BTreeMap::new(),
-            is_damaged,
-        };
-        vec![
-            without_holds(false).to_comment(),
-            without_holds(true).to_comment(),
-        ]
+    /// The marker of a partition to which inboxd has given this name.
+    pub(crate) fn named(name: &QualifiedName) -> Self {
+        Self {
+            name: Some(name.clone()),
+            ..Self::of_users_partition()
+        }
+    }
+
+    /// The marker of a partition that the user has created and named.
+    pub(crate) fn of_users_partition() -> Self {
+        Self {
+            version: Some(PARTITION_VERSION),
+            ..Self::default()
+        }
     }
 
     /// Parses the comment of a partition. The bare marker means no holds and no damage.
@@ -141,7 +153,7 @@ impl PartitionMarker {
         if comment == MARKER {
             Some(Self::default())
         } else {
-            decode(comment)
+            decode(comment).filter(|marker: &Self| marker.version <= Some(PARTITION_VERSION))
         }
     }
 
@@ -157,13 +169,13 @@ impl PartitionMarker {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::service::fixtures::day;
+    use crate::service::fixtures::{day, partition_name};
 
     #[test]
     fn a_partitions_comment_is_a_marker_only_if_it_is_understood_completely() {
         let held = PartitionMarker {
             holds: [(day(20), "audit".into())].into(),
-            is_damaged: false,
+            ..PartitionMarker::default()
         };
         for (comment, marker) in [
             ("Managed by inboxd", PartitionMarker::default()),
@@ -175,6 +187,10 @@ mod tests {
                 r#"Managed by inboxd: {"holds":{"2026-12-20":"audit"}}"#,
                 held,
             ),
+            (
+                r#"Managed by inboxd: {"name":"days.inbox_2026_12_20","version":2}"#,
+                PartitionMarker::named(&partition_name(20)),
+            ),
         ] {
             assert_eq!(marker.to_comment(), comment);
             assert_eq!(PartitionMarker::parse(comment), Some(marker));
@@ -185,6 +201,7 @@ mod tests {
             "Managed by inboxd, but keep it",
             "Managed by inboxd: keep it",
             r#"Managed by inboxd: {"keep":true}"#,
+            r#"Managed by inboxd: {"version":3}"#,
         ] {
             assert_eq!(PartitionMarker::parse(comment), None, "{comment}");
         }

@@ -21,6 +21,7 @@ mod policy;
 mod range;
 mod removal_rules;
 mod safeguards;
+mod saved_rows;
 mod settings;
 mod stored_policy;
 mod wraparound;
@@ -48,6 +49,7 @@ pub(crate) use self::{
     range::{Bound, Range, first_uuid, time_of_uuid},
     removal_rules::RemovalRules,
     safeguards::Safeguards,
+    saved_rows::SavedRows,
     settings::{Scope, Settings},
     stored_policy::{Loosening, StoredPolicy},
     wraparound::{Advice, DAYS_FROZEN_EARLY, Wraparound},

@@ -1,5 +1,6 @@
 //! The names of the objects that inboxd creates, such as `inboxd_partitions.inbox_guard`.
 
+use chrono::NaiveDate;
 use serde::Deserialize;
 
 use super::{Day, QualifiedName};
@@ -28,6 +29,26 @@ impl ObjectNames {
             Some(day) => *table == self.partition(day),
             None => *table == self.adopted(),
         }
+    }
+
+    /// The table for the rows that leave a held partition. The day has no underscores, so that this
+    /// is not the name of another inbox's partition.
+    pub(crate) fn saved_rows(&self, day: Day) -> QualifiedName {
+        let digits = day.to_string().replace('-', "");
+        self.prefix.with_suffix(&format!("held_{digits}"))
+    }
+
+    /// The day for which [`Self::saved_rows`] returns this name, if there is one.
+    pub(crate) fn day_of_saved_rows(&self, table: &QualifiedName) -> Option<Day> {
+        let (_, digits) = table.name.rsplit_once('_')?;
+        let date = NaiveDate::parse_from_str(digits, "%Y%m%d").ok()?;
+        let day = date.to_string().parse().ok()?;
+        (*table == self.saved_rows(day)).then_some(day)
+    }
+
+    /// The trigger function that saves those rows.
+    pub(crate) fn save_row(&self) -> QualifiedName {
+        self.prefix.with_suffix("save_row")
     }
 
     /// The sequence with the latest day that any transaction has inserted into.
@@ -85,6 +106,8 @@ mod tests {
         for (object, expected) in [
             (names.partition(day(22)), "days.inbox_2026_12_22"),
             (names.adopted(), "days.inbox_adopted"),
+            (names.saved_rows(day(22)), "days.inbox_held_20261222"),
+            (names.save_row(), "days.inbox_save_row"),
             (names.sequence(), "days.inbox_latest"),
             (names.filter_parent(), "days.inbox_filter"),
             (names.filter(3), "days.inbox_filter_3"),

@@ -15,6 +15,10 @@ pub(crate) struct Partition {
     pub(crate) stage: Stage,
     /// inboxd's table comment, parsed. A partition without it is never removed.
     pub(crate) marker: Option<PartitionMarker>,
+    /// Whether somebody has renamed it or moved it to another schema, so that it is never dropped.
+    pub(crate) is_renamed: bool,
+    /// Whether it has a table of saved rows that was not released.
+    pub(crate) has_saved_rows: bool,
     /// How long the partition has been expired. `None` unless the last run found it expired by
     /// the stored policy.
     pub(crate) expiry: Option<Expiry>,
@@ -50,6 +54,8 @@ impl Partition {
             retained_from: range.to.instant(),
             stage: Stage::Attached,
             marker: Some(PartitionMarker::default()),
+            is_renamed: false,
+            has_saved_rows: false,
             expiry: None,
             comment: None,
             // The table does not exist yet. Oid 0 is no table in PostgreSQL.
@@ -97,9 +103,8 @@ impl Partition {
     }
 
     pub(crate) fn is_held(&self) -> bool {
-        self.marker
-            .as_ref()
-            .is_some_and(|marker| !marker.holds.is_empty())
+        let marker = self.marker.as_ref();
+        self.has_saved_rows || marker.is_some_and(|marker| !marker.holds.is_empty())
     }
 
     /// Whether the partition was detached and has lost inboxd's comment. A run neither attaches nor

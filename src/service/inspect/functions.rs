@@ -17,6 +17,8 @@ pub(crate) enum FixedFunction {
     KeepKey,
     NoteChange,
     CheckCtid,
+    /// It exists only while the inbox has a retention hold.
+    SaveRow,
 }
 
 impl FixedFunction {
@@ -27,6 +29,7 @@ impl FixedFunction {
             Self::KeepKey => names.keep_key(),
             Self::NoteChange => names.note_change(),
             Self::CheckCtid => names.check_ctid(),
+            Self::SaveRow => names.save_row(),
         }
     }
 
@@ -36,6 +39,7 @@ impl FixedFunction {
             Self::KeepKey => include_str!("../../../sql/guard/keep_key.sql"),
             Self::NoteChange => include_str!("../../../sql/partitions/note_change.sql"),
             Self::CheckCtid => include_str!("../../../sql/partitions/check_ctid.sql"),
+            Self::SaveRow => include_str!("../../../sql/holds/save_row.sql"),
         }
     }
 
@@ -45,11 +49,17 @@ impl FixedFunction {
             Self::KeepKey => "volatile search_path=pg_catalog, pg_temp",
             Self::CheckCtid => "volatile",
             Self::NoteChange => "volatile definer search_path=pg_catalog, pg_temp",
+            Self::SaveRow => {
+                "volatile definer search_path=pg_catalog, pg_temp extra_float_digits=1 \
+                 DateStyle=iso IntervalStyle=postgres"
+            }
         };
+        // A guard names its table itself. A run keeps only the functions in `ALL` up to date.
+        let names_table = !table.is_guarded() && Self::ALL.contains(&self);
         FunctionMarker {
             revision: REVISION,
             checksum: checksum(last_body(self.template()), attributes),
-            table: (!table.is_guarded()).then(|| table.name.clone()),
+            table: names_table.then(|| table.name.clone()),
         }
     }
 

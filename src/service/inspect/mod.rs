@@ -12,6 +12,7 @@ mod object_privileges;
 mod partitions;
 mod properties;
 mod remembered;
+mod renamed_partitions;
 mod subscribers;
 mod wider_indexes;
 
@@ -29,6 +30,6 @@ pub(crate) use self::{
     },
     properties::adjustments,
     remembered::{Record, Remembered, TAKEN_DAYS},
-    subscribers::{SubscriberRisk, publications_of, risky_publications},
+    subscribers::{SubscriberRisk, publications_of, publishes_new_tables, risky_publications},
     wider_indexes::wider_indexes,
 };

@@ -1,7 +1,10 @@
 //! Lists an inbox's partitions by matching the catalog with the rows in `inboxd.partitions`. A row
 //! without a table reveals a partition that somebody has dropped.
 
-use crate::service::inbox::{DetachedBy, Parent, Partition, PartitionRow, Range, Relation, Stage};
+use super::renamed_partitions::{is_renamed, present_names};
+use crate::service::inbox::{
+    DetachedBy, ObjectNames, Parent, Partition, PartitionRow, Range, Relation, SavedRows, Stage,
+};
 
 /// Lists a table's partitions by range. `detached` has the detached partitions of all inboxes, and
 /// `rows` has this inbox's partitions as the last run recorded them.
@@ -16,6 +19,8 @@ pub(super) fn list(
         .iter()
         .any(|relation| rows.iter().any(|row| has_same_oid_and_range(row, relation)));
 
+    let names = present_names(table);
+    let names = names.as_ref();
     let mut partitions = Vec::new();
     for relation in &table.partition_relations {
         // A default partition has no range. It is reported as a defect instead.
@@ -26,7 +31,7 @@ pub(super) fn list(
         let row = rows
             .extract_if(.., |row| is_row_of_partition(row, relation, is_restored))
             .last();
-        partitions.push(partition_in_parent(relation, range, row.as_ref()));
+        partitions.push(partition_in_parent(relation, range, row.as_ref(), names));
     }
 
     // The remaining rows belong to partitions that were detached or dropped.
@@ -34,11 +39,36 @@ pub(super) fn list(
         let relation = detached.iter().find(|relation| {
             relation.owner == table.owner.name && is_row_of_detached(&row, relation, is_restored)
         });
-        partitions.extend(partition_outside_parent(relation, row));
+        partitions.extend(partition_outside_parent(relation, row, names));
+    }
+
+    if let Some(names) = names {
+        for saved in SavedRows::of_inbox(table).filter(|saved| !saved.is_released) {
+            note_hold(&mut partitions, &saved, names);
+        }
     }
 
     partitions.sort_by_key(|partition| partition.range);
     partitions
+}
+
+/// Notes the hold that saved rows prove, even if the partition has lost its comment, or has vanished
+/// together with its record.
+fn note_hold(partitions: &mut Vec<Partition>, saved: &SavedRows, names: &ObjectNames) {
+    if !partitions.iter().any(|it| saved.belongs_to(it)) {
+        partitions.push(Partition::gone(
+            names.partition(saved.day),
+            saved.day.into(),
+        ));
+    }
+    for partition in partitions.iter_mut().filter(|it| saved.belongs_to(it)) {
+        partition.has_saved_rows = true;
+        if let Some(marker) = &mut partition.marker
+            && marker.holds.is_empty()
+        {
+            marker.holds.insert(saved.day, String::new());
+        }
+    }
 }
 
 /// Whether an attached partition has a recorded name with another oid, and none has its recorded
@@ -76,23 +106,32 @@ fn has_same_oid_and_range(row: &PartitionRow, relation: &Relation) -> bool {
 }
 
 /// Builds a partition that is attached to the inbox, or whose detach is pending.
-fn partition_in_parent(relation: &Relation, range: Range, row: Option<&PartitionRow>) -> Partition {
+fn partition_in_parent(
+    relation: &Relation,
+    range: Range,
+    row: Option<&PartitionRow>,
+    names: Option<&ObjectNames>,
+) -> Partition {
     // Without a row, no run has recorded a removal, so a person must have begun the detach.
     let stage = if relation.is_detach_pending {
         Stage::Detaching(row.map_or(DetachedBy::Person, PartitionRow::detached_by))
     } else {
         Stage::Attached
     };
-    partition_from_relation(relation, range, stage, row)
+    partition_from_relation(relation, range, stage, row, names)
 }
 
 /// Builds the partition for a row whose table is detached, or is gone if `detached` is `None`.
 /// Returns `None` if a run has completed the partition's removal.
-fn partition_outside_parent(detached: Option<&Relation>, row: PartitionRow) -> Option<Partition> {
+fn partition_outside_parent(
+    detached: Option<&Relation>,
+    row: PartitionRow,
+    names: Option<&ObjectNames>,
+) -> Option<Partition> {
     match detached {
         Some(relation) => {
             let stage = Stage::Detached(row.detached_by());
-            let partition = partition_from_relation(relation, row.range, stage, Some(&row));
+            let partition = partition_from_relation(relation, row.range, stage, Some(&row), names);
             Some(partition)
         }
         None if row.is_removing => None,
@@ -106,10 +145,12 @@ fn partition_from_relation(
     range: Range,
     stage: Stage,
     row: Option<&PartitionRow>,
+    names: Option<&ObjectNames>,
 ) -> Partition {
     Partition {
         stage,
         marker: relation.marker(),
+        is_renamed: is_renamed(relation, range, names),
         expiry: row.and_then(|row| row.expiry),
         comment: relation.comment.clone(),
         oid: relation.oid,

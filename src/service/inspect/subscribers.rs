@@ -57,6 +57,13 @@ pub(crate) fn risky_publications(inbox: &Inbox) -> Vec<(&Identifier, SubscriberR
         .collect()
 }
 
+/// Whether a publication includes each table that inboxd creates for the inbox.
+pub(crate) fn publishes_new_tables(inbox: &Inbox) -> bool {
+    let table = &inbox.parent;
+    let mut publications = table.publications.iter();
+    publications.any(|it| it.is_for_all_tables || includes_partition_schema(it, table))
+}
+
 /// How a publication would break a subscriber. `None` if it is safe.
 fn subscriber_risk(publication: &Publication, inbox: &Inbox) -> Option<SubscriberRisk> {
     let table = &inbox.parent;

@@ -31,11 +31,14 @@ pub(super) fn remove(inbox: &Inbox, conditions: Conditions) -> Vec<Step> {
         if partition.stage == Stage::Attached {
             steps.push(step(Action::Detach(partition.into()), &reason));
         }
-        let action = match inbox.removal_rules().on_expiry {
-            OnExpiry::Drop => Action::Drop(partition.into()),
-            OnExpiry::Keep => Action::Keep(partition.into()),
-        };
-        steps.push(step(action, &reason));
+        steps.push(match inbox.removal_rules().on_expiry {
+            OnExpiry::Drop if partition.is_renamed => step(
+                Action::Keep(partition.into()),
+                "the partition has expired, but somebody has renamed or moved it",
+            ),
+            OnExpiry::Drop => step(Action::Drop(partition.into()), &reason),
+            OnExpiry::Keep => step(Action::Keep(partition.into()), &reason),
+        });
     }
     steps
 }

@@ -117,6 +117,8 @@ fn simulate_action(action: &Action, inbox: &mut Inbox, now: DateTime<Utc>) {
         | Action::Freeze(_)
         | Action::Analyze(_)
         | Action::RemoveFilter { .. }
+        | Action::SaveHeldRows(_)
+        | Action::RemoveSavedRows { .. }
         | Action::SetPrivileges
         | Action::RecordAttachments
         | Action::Adjust { .. }

@@ -10,6 +10,7 @@ mod guard;
 mod overdue;
 mod repair;
 mod rules;
+mod saved_rows;
 mod step;
 mod stuck;
 #[cfg(test)]
@@ -22,6 +23,7 @@ pub(crate) use self::{
     forecast::{MAX_FORECAST_DAYS, forecast, forecast_removals},
     overdue::{expiry_after_hold, expiry_after_run, overdue_at},
     rules::{plan, store_policy},
+    saved_rows::{remove_saved_rows, save_held_rows},
     step::{Action, Conditions, Phase, Step, Target},
     stuck::{RemovalAttempt, long_stuck_since, stuck_after_run},
 };

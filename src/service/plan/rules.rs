@@ -2,6 +2,7 @@
 
 use super::{
     Action, Conditions, Phase, Step, analyze, count, create, expire, freeze, guard, repair,
+    saved_rows,
 };
 use crate::service::inbox::{GuardState, Inbox, Stage};
 
@@ -24,7 +25,8 @@ use crate::service::inbox::{GuardState, Inbox, Stage};
 ///    `removal_delay` found it expired, and the clocks of host and database agree. Its retention
 ///    counts from when it was closed to inserts, or from the end of its range if that is later.
 ///    Where the configuration keeps more than the stored policy, the configuration applies.
-///    No detach begins while a foreign key references the partition.
+///    No detach begins while a foreign key references the partition. One that somebody has renamed
+///    or moved to another schema is detached, but never dropped.
 /// 8. A minute after midnight, past partitions are closed to inserts and their keys added to the
 ///    filter. A step adds a limited number of keys, and is due until the filter covers all closed
 ///    partitions. The filter that it replaces is removed. `run/standbys.rs` can postpone all
@@ -34,6 +36,7 @@ use crate::service::inbox::{GuardState, Inbox, Stage};
 /// 10. While an undo has pinned the inbox to one partition, rules 4 and 6 to 9 do not apply.
 /// 11. After a deduplication gap or the restore of a dump, the doubled messages are counted once no
 ///     further one can be doubled.
+/// 12. The rows that leave a held partition are saved in a table, which goes after the release.
 pub(crate) fn plan(inbox: &Inbox, conditions: Conditions) -> Vec<Step> {
     if conditions.is_paused {
         return plan_during_pause(inbox, conditions);
@@ -65,6 +68,8 @@ pub(crate) fn plan(inbox: &Inbox, conditions: Conditions) -> Vec<Step> {
     steps.extend(repair::guard(inbox));
     steps.extend(repair::triggers_and_keys(inbox));
     steps.extend(repair::properties(inbox));
+    steps.extend(saved_rows::save_held_rows(inbox));
+    steps.extend(saved_rows::remove_saved_rows(inbox));
     steps.extend(count::count_doubled(inbox, conditions.now));
 
     // The sort is stable, so a reset stays before the closing, and a detach before its drop.

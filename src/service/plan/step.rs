@@ -85,6 +85,7 @@ impl Step {
             | Action::Keep(target)
             | Action::Freeze(target)
             | Action::Analyze(target)
+            | Action::SaveHeldRows(target)
             | Action::RestoreKey(target) => Some(target),
 
             Action::Upgrade
@@ -93,6 +94,7 @@ impl Step {
             | Action::Open(_)
             | Action::Close { .. }
             | Action::RemoveFilter { .. }
+            | Action::RemoveSavedRows { .. }
             | Action::SetPrivileges
             | Action::Adjust { .. }
             | Action::RepairGuard
@@ -105,11 +107,24 @@ impl Step {
 
     /// The table to name in logs and output: the one that the step changes, or else the inbox.
     pub(crate) fn table(&self) -> &QualifiedName {
-        if let Action::Adjust { table } | Action::RemoveFilter { table } = &self.action {
+        if let Action::Adjust { table }
+        | Action::RemoveFilter { table }
+        | Action::RemoveSavedRows { table } = &self.action
+        {
             return table;
         }
         self.target()
             .map_or(&self.inbox, |target| &target.partition)
+    }
+
+    /// Names the step's table together with its inbox, as in `events_2027_03_01 of acme.events`.
+    /// The partitions of different tenants can have the same name.
+    pub(crate) fn subject(&self) -> String {
+        if *self.table() == self.inbox {
+            self.inbox.short()
+        } else {
+            format!("{} of {}", self.table().name, self.inbox.short())
+        }
     }
 
     /// Whether both steps are part of one change, such as the detach and the drop of a partition.
@@ -172,6 +187,12 @@ pub(crate) enum Action {
     Freeze(Target),
     /// Update the planner's statistics of a partition.
     Analyze(Target),
+    /// Create the table and the trigger that save the rows which leave a held partition.
+    SaveHeldRows(Target),
+    /// Drop them after the release.
+    RemoveSavedRows {
+        table: QualifiedName,
+    },
     SetPrivileges,
     /// Set a table's row-level security and replica identity to what the inbox needs.
     Adjust {
@@ -205,7 +226,7 @@ struct ActionFields {
     /// The partition that the step changes.
     partition: Option<String>,
     range: Option<Range>,
-    /// For `adjust` and `remove_filter`, the table that the step changes.
+    /// For `adjust`, `remove_filter` and `remove_saved_rows`, the table that the step changes.
     table: Option<String>,
     /// For `open`, the first day that accepts new rows.
     first_open: Option<String>,
@@ -219,7 +240,7 @@ struct ActionFields {
 
 impl Action {
     /// The words that precede the table's name when a step is shown.
-    fn verb(&self) -> &'static str {
+    pub(crate) fn verb(&self) -> &'static str {
         match self {
             Self::Upgrade => "upgrade the functions of",
             Self::StorePolicy => "store the policy of",
@@ -235,6 +256,8 @@ impl Action {
             Self::Keep(_) => "keep the detached table",
             Self::Freeze(_) => "freeze",
             Self::Analyze(_) => "analyze",
+            Self::SaveHeldRows(_) => "save the rows that leave",
+            Self::RemoveSavedRows { .. } => "remove the saved rows",
             Self::SetPrivileges => "set privileges for",
             Self::Adjust { .. } => "adjust",
             Self::RepairGuard => "repair the guard trigger of",
@@ -285,6 +308,7 @@ pub(crate) enum Phase {
     /// Close the past partitions, and build their filter. It comes late, because it reads whole
     /// partitions.
     Close,
+    /// Remove what is no longer needed: an old filter, or the saved rows of a released hold.
     RemoveFilter,
     /// Count the messages that a deduplication gap has doubled.
     Count,

@@ -93,7 +93,7 @@ fn hold(inbox: &mut Inbox) {
     let holds = [("2026-12-10".parse().unwrap(), String::new())].into();
     inbox.partitions[0].marker = Some(PartitionMarker {
         holds,
-        is_damaged: false,
+        ..PartitionMarker::default()
     });
 }
 

@@ -11,7 +11,7 @@ use crate::service::{
     format,
     history::gaps,
     inbox::Inbox,
-    plan::{Phase, Step},
+    plan::Step,
     postgres::{
         Event, EventKind, History, Session, Sql, Store,
         store::{doubled, events, inboxes, partitions, runs},
@@ -31,7 +31,7 @@ pub(crate) fn step_event(step: &Step, history: History) -> Option<Event> {
         History::Repair => (EventKind::Repair, "Repaired"),
         History::Policy => (EventKind::Policy, "Policy of"),
     };
-    let text = format!("{prefix} {}: {}", step.table().short(), step.reason);
+    let text = format!("{prefix} {}: {}", step.subject(), step.reason);
     Some(Event::new(kind, Some(&step.inbox), text))
 }
 
@@ -39,7 +39,8 @@ pub(crate) fn step_event(step: &Step, history: History) -> Option<Event> {
 /// nothing.
 pub(super) fn run_event(id: i64, done: &[DoneStep]) -> Option<Event> {
     let first_step = &done.first()?.step;
-    let summary = summarize(done).unwrap_or_else(|| first_step.to_string());
+    let summary = summarize(done)
+        .unwrap_or_else(|| format!("{} {}", first_step.action.verb(), first_step.subject()));
     let inboxes: BTreeSet<_> = done.iter().map(|done| done.step.inbox.clone()).collect();
 
     // A run can concern several inboxes, so they are set below and not passed to `new`.
@@ -62,30 +63,32 @@ fn restore_event(inbox: &Inbox) -> Event {
     Event::new(EventKind::Run, Some(inbox.name()), text)
 }
 
-/// Groups the tables by verb, as in `created a and b; dropped c`. `None` if no step has a verb.
+/// Groups the tables by verb and inbox, as in `created a, b of inbox; dropped c of inbox`. `None` if
+/// no step has a verb.
 pub(super) fn summarize(done: &[DoneStep]) -> Option<String> {
-    let mut tables_by_verb: Vec<(&str, Vec<&String>)> = Vec::new();
+    let mut groups: Vec<(&str, &Step, Vec<&String>)> = Vec::new();
     for DoneStep { step, history } in done {
         let History::Summary(verb) = history else {
             continue;
         };
         let table = &step.table().name;
-        match tables_by_verb.iter_mut().find(|(known, _)| known == verb) {
-            // A filter is rebuilt in several steps.
-            Some((_, tables)) if step.phase == Phase::Close && tables.contains(&table) => {}
-            Some((_, tables)) => tables.push(table),
-            None => tables_by_verb.push((verb, vec![table])),
+        let mut known = groups.iter_mut();
+        match known.find(|(known, first, _)| known == verb && first.inbox == step.inbox) {
+            Some((_, _, tables)) => tables.push(table),
+            None => groups.push((verb, step, vec![table])),
         }
     }
-    if tables_by_verb.is_empty() {
-        return None;
-    }
 
-    let parts: Vec<String> = tables_by_verb
-        .iter()
-        .map(|(verb, tables)| format!("{verb} {}", format::list(tables)))
-        .collect();
-    Some(parts.join("; "))
+    let describe = |(verb, first, tables): &(&str, &Step, Vec<&String>)| {
+        let inbox = first.inbox.short();
+        if *first.table() == first.inbox {
+            format!("{verb} {inbox}")
+        } else {
+            format!("{verb} {} of {inbox}", format::list(tables))
+        }
+    };
+    let parts: Vec<String> = groups.iter().map(describe).collect();
+    (!parts.is_empty()).then(|| parts.join("; "))
 }
 
 /// Stores each inbox's policy and partitions, and whether the inbox could accept duplicates. It

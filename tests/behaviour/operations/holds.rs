@@ -175,7 +175,7 @@ async fn a_pause_is_stored_at_once_and_only_the_command_waits_for_the_active_run
     let scenario = Scenario::inbox().await;
     let service = scenario.serve().await;
     let is_run_active = async || {
-        let body = json!({ "until": "2027-03-01T18:00:00Z", "reason": "move" });
+        let body = json!({ "until": "2027-03-01T18:00:00Z" });
         let response = service.request("PUT", "/v1/pause").json(&body).send().await;
         let paused: Value = response.unwrap().json().await.unwrap();
         paused["run_active"].as_bool().unwrap()

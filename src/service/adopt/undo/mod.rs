@@ -333,6 +333,7 @@ impl Undo {
     ) -> Result<Inbox> {
         loop {
             let inbox = self.lock_and_observe(session).await?;
+            steps::remove_saved_rows(session, &inbox).await?;
             let Some(&partition) = pin::other_partitions(&inbox).first() else {
                 return Ok(inbox);
             };

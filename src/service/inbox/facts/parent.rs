@@ -100,7 +100,8 @@ impl Parent {
         Some(&self.objects.as_ref()?.names.prefix)
     }
 
-    /// The relations whose names match those of the guard's sequence and filter tables.
+    /// The relations whose names match those of the guard's sequence, its filter tables, and the
+    /// tables of saved rows.
     pub(crate) fn guard_relations(&self) -> impl Iterator<Item = &Relation> {
         self.objects.iter().flat_map(|objects| &objects.relations)
     }
@@ -115,8 +116,12 @@ impl Parent {
         self.guard_relations().filter(|relation| {
             // A run drops old filters, so a matching name is not enough.
             let is_ours = relation.is_marked() && relation.owner == self.owner.name;
+            let has_saved_rows = self
+                .objects
+                .as_ref()
+                .is_some_and(|it| it.names.day_of_saved_rows(&relation.name).is_some());
             // The guard's other relations are its sequence and the parent of the filter tables.
-            let is_filter = !relation.is_sequence() && !relation.is_partitioned;
+            let is_filter = !relation.is_sequence() && !relation.is_partitioned && !has_saved_rows;
             is_ours && is_filter
         })
     }
@@ -256,7 +261,7 @@ impl Parent {
             .find(|partition| partition.range().is_none())
     }
 
-    /// The partitions, filters and sequence that inboxd has made or adopted.
+    /// The partitions, filters, saved rows and sequence that inboxd has made or adopted.
     pub(crate) fn our_relations(&self) -> impl Iterator<Item = &Relation> {
         self.partition_relations
             .iter()

@@ -3,7 +3,8 @@
 //! - `inboxd_guard` finds duplicates, and `inboxd_key` and `inboxd_day` reject updates of the key
 //!   and the day;
 //! - `inboxd_update` and `inboxd_delete` reject statements that select rows by `ctid` alone;
-//! - `inboxd_change` records a truncated partition or a modified filter table.
+//! - `inboxd_change` records a truncated partition or a modified filter table;
+//! - `inboxd_hold` saves the rows that leave a held partition.
 
 use serde::Deserialize;
 
@@ -59,6 +60,14 @@ impl Trigger {
         Self::new("inboxd_change", names.note_change(), BEFORE | TRUNCATE)
     }
 
+    /// The trigger that saves the rows which leave a held partition.
+    pub(crate) fn of_hold(names: &ObjectNames) -> Self {
+        Self {
+            has_condition: true,
+            ..Self::new("inboxd_hold", names.save_row(), ROW | DELETE)
+        }
+    }
+
     /// The trigger that records any change of a filter table.
     pub(crate) fn of_filter_changes(names: &ObjectNames) -> Self {
         Self {
@@ -89,10 +98,13 @@ impl Trigger {
         )
     }
 
-    /// Whether the trigger is named like one that inboxd creates on the parent table.
+    /// Whether the trigger is named like one that inboxd creates on the parent table, or for a hold.
     pub(crate) fn has_our_name(&self) -> bool {
         let suffix = self.name.0.strip_prefix("inboxd_");
-        matches!(suffix, Some("guard" | "key" | "day" | "update" | "delete"))
+        matches!(
+            suffix,
+            Some("guard" | "key" | "day" | "update" | "delete" | "hold")
+        )
     }
 
     pub(crate) fn is_for_each_row(&self) -> bool {

@@ -3,19 +3,31 @@
 use super::grants;
 use crate::service::{
     inbox::{
-        Identifier, Inbox, MARKER, Parent, Partition, PartitionMarker, QualifiedName, StoredPolicy,
-        marker,
+        Identifier, Inbox, Parent, Partition, PartitionMarker, QualifiedName, StoredPolicy, marker,
     },
     postgres::{Sql, sql, sql_file},
 };
 
 /// Returns the statement that marks a table as inboxd's. It overwrites any other comment.
 pub(crate) fn mark_sql(partition: &QualifiedName) -> Sql {
+    set_marker_sql(partition, &PartitionMarker::default())
+}
+
+/// Like [`mark_sql`], with a state.
+pub(crate) fn set_marker_sql(partition: &QualifiedName, marker: &PartitionMarker) -> Sql {
+    let comment = marker.to_comment();
     sql!(
-        "comment on table {partition} is {MARKER}",
+        "comment on table {partition} is {comment}",
         partition,
-        MARKER
+        comment
     )
+}
+
+/// Returns the statement that fails if a partition's comment has changed since it was read, and
+/// that keeps it from changing until the transaction ends.
+pub(crate) fn require_unchanged_sql(partition: &Partition) -> Sql {
+    let comment = partition.comment.as_deref();
+    replace_comment_sql(&partition.name, None, comment, comment.unwrap_or_default())
 }
 
 /// Returns the statement that removes a table's comment, so that inboxd no longer manages it.

@@ -8,5 +8,6 @@ pub(crate) mod grants;
 pub(crate) mod keep_while;
 pub(crate) mod lock_limits;
 pub(crate) mod partitions;
+pub(crate) mod saved_rows;
 pub(crate) mod schemas;
 pub(crate) mod triggers;

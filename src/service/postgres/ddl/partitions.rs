@@ -3,7 +3,7 @@
 //! `create table … partition of` locks the inbox exclusively, which blocks inserts. So a partition
 //! is created as a separate table and then attached.
 
-use super::{alter, grants, triggers};
+use super::{alter, comments, grants, triggers};
 use crate::service::{
     inbox::{
         Bound, Day, Inbox, PartitionBy, PartitionMarker, QualifiedName, Range, Relation,
@@ -82,7 +82,7 @@ fn create_table_sql(target: &Target, inbox: &Inbox) -> Vec<Sql> {
         .any(|other| other.range == target.range && other.stage == Stage::Gone);
     let marker = PartitionMarker {
         is_damaged: replaces_lost_partition,
-        ..PartitionMarker::default()
+        ..PartitionMarker::named(partition)
     };
 
     let mut statements = Vec::new();
@@ -98,11 +98,7 @@ fn create_table_sql(target: &Target, inbox: &Inbox) -> Vec<Sql> {
         partition,
         inbox = inbox.name(),
     ));
-    statements.push(sql!(
-        "comment on table {partition} is {marker}",
-        partition,
-        marker = marker.to_comment()
-    ));
+    statements.push(comments::set_marker_sql(partition, &marker));
     statements
 }
 

@@ -6,7 +6,7 @@
 
 use std::time::Instant;
 
-use super::repairs::repair_guard;
+use super::{partitions::saved_rows, repairs::repair_guard};
 use crate::service::{
     error::{Error, ErrorKind, Result},
     inbox::{Inbox, QualifiedName},
@@ -57,6 +57,11 @@ fn locks<'a>(action: &'a Action, inbox: &'a Inbox) -> Vec<(&'a QualifiedName, Lo
             locks.extend(related(AccessExclusive));
         }
         Action::Adjust { table } => locks.push((table, AccessExclusive)),
+        Action::SaveHeldRows(target) => locks.push((&target.partition, ShareRowExclusive)),
+        Action::RemoveSavedRows { table } => {
+            let partitions = saved_rows::partitions_of(inbox, table);
+            locks.extend(partitions.map(|partition| (&partition.name, AccessExclusive)));
+        }
         Action::RestoreKey(target) => locks.push((&target.partition, AccessExclusive)),
         Action::RepairGuard => {
             locks.extend(repair_guard::lock_mode(inbox).map(|mode| (&parent.name, mode)));

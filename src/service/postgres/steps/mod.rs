@@ -18,6 +18,7 @@ mod partitions {
     pub(super) mod freeze;
     pub(super) mod open;
     pub(super) mod remove_filter;
+    pub(super) mod saved_rows;
 }
 mod repairs {
     pub(super) mod adjust;
@@ -32,6 +33,7 @@ mod repairs {
 use self::{
     partitions::{
         analyze, attach, close, create, detach, drop_or_keep, freeze, open, remove_filter,
+        saved_rows,
     },
     repairs::{
         adjust, count_doubled, repair_guard, repair_triggers, reset_guard, restore_key,
@@ -39,7 +41,11 @@ use self::{
     },
 };
 use super::{Session, retries};
-use crate::service::{error::Result, inbox::Inbox, plan::Action};
+use crate::service::{
+    error::Result,
+    inbox::Inbox,
+    plan::{self, Action},
+};
 
 pub(crate) use self::{
     blocking::can_block_consumers,
@@ -65,9 +71,10 @@ pub(crate) fn properties(action: &Action, inbox: &Inbox) -> Properties {
         Action::Detach(_) => detach::PROPERTIES,
         Action::Finalize(_) => detach::FINALIZE,
         Action::Drop(_) => drop_or_keep::DROP,
-        Action::Keep(_) => drop_or_keep::KEEP,
+        Action::Keep(target) => drop_or_keep::properties_of_keep(inbox, target),
         Action::Freeze(_) => freeze::PROPERTIES,
         Action::Analyze(_) => analyze::PROPERTIES,
+        Action::SaveHeldRows(_) | Action::RemoveSavedRows { .. } => saved_rows::PROPERTIES,
         Action::SetPrivileges => set_privileges::PROPERTIES,
         Action::Adjust { .. } => adjust::PROPERTIES,
         Action::RepairGuard => repair_guard::PROPERTIES,
@@ -103,6 +110,15 @@ pub(crate) async fn apply(session: &mut Session, action: &Action, inbox: &Inbox)
     .await
 }
 
+/// Removes the saved rows of all released holds, for a command after which no run may follow.
+pub(crate) async fn remove_saved_rows(session: &mut Session, inbox: &Inbox) -> Result<()> {
+    for step in plan::remove_saved_rows(inbox) {
+        let result = apply(session, &step.action, inbox).await;
+        result.map_err(|error| error.context(step))?;
+    }
+    Ok(())
+}
+
 struct Work<'a> {
     action: &'a Action,
     inbox: &'a Inbox,
@@ -132,6 +148,8 @@ async fn apply_once(session: &mut Session, action: &Action, inbox: &Inbox) -> Re
         Action::Keep(target) => drop_or_keep::keep_partition(session, inbox, target).await,
         Action::Freeze(target) => freeze::apply(session, inbox, target).await,
         Action::Analyze(target) => analyze::apply(session, inbox, target).await,
+        Action::SaveHeldRows(target) => saved_rows::begin(session, inbox, target).await,
+        Action::RemoveSavedRows { table } => saved_rows::remove(session, inbox, table).await,
         Action::SetPrivileges => set_privileges::apply(session, inbox).await,
         Action::Adjust { table } => adjust::apply(session, inbox, table).await,
         Action::RepairGuard => repair_guard::apply(session, inbox).await,

@@ -128,13 +128,18 @@ pub(super) fn check_removal_sql(
     inbox: &Inbox,
     expected: Expected,
 ) -> Vec<Sql> {
+    let removable_comment = inbox
+        .partitions
+        .iter()
+        .find(|it| it.name == *partition && it.marker.is_some() && !it.is_held())
+        .and_then(|it| it.comment.as_deref());
     let mut statements = keep_while::fail_if_kept_sql(inbox, partition);
     statements.push(sql!(
         sql_file!("partitions/check_removal"),
         partition,
         partition_name = partition.quoted(),
         inbox_name = inbox.name().quoted(),
-        removable_comments = marker::PartitionMarker::removable_comments(),
+        removable_comment,
         policy = marker::encode(&inbox.stored),
         pause_lock = PAUSE_LOCK,
         is_attached = expected == Expected::Attached,

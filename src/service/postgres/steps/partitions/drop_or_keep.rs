@@ -1,4 +1,5 @@
-//! Steps: drops a detached, expired partition, or stops managing it if `on_expiry = "keep"`.
+//! Steps: drops a detached, expired partition, or stops managing it if `on_expiry = "keep"` or
+//! somebody has renamed it.
 //!
 //! Both steps lock only the detached table, and fail at once if any other session uses it.
 
@@ -12,7 +13,7 @@ use crate::service::{
     plan::Target,
     postgres::{
         History, Part, Properties, Session, Sql, WaitsFor,
-        ddl::{comments, lock_limits, triggers},
+        ddl::{comments, lock_limits, saved_rows, triggers},
         store::partitions,
     },
 };
@@ -24,10 +25,19 @@ pub(crate) const DROP: Properties = Properties {
     history: History::Summary("dropped"),
 };
 
-pub(crate) const KEEP: Properties = Properties {
-    history: History::Summary("detached and kept"),
-    ..DROP
-};
+/// The history gives the reason for keeping a partition, unless the policy keeps them all.
+pub(crate) fn properties_of_keep(inbox: &Inbox, target: &Target) -> Properties {
+    let mut partitions = inbox.partitions.iter();
+    let verb = if partitions.any(|it| it.name == target.partition && it.is_renamed) {
+        "detached and kept the renamed or moved partition"
+    } else {
+        "detached and kept"
+    };
+    Properties {
+        history: History::Summary(verb),
+        ..DROP
+    }
+}
 
 pub(crate) async fn drop_partition(
     session: &mut Session,
@@ -50,6 +60,7 @@ pub(crate) async fn keep_partition(
     // A distributed table has no triggers, and Citus refuses even `drop trigger if exists` on it.
     if !inbox.parent.is_distributed() {
         statements.push(triggers::drop_from_partition_sql(table));
+        statements.push(saved_rows::drop_trigger_sql(table));
     }
     statements.push(comments::unmark_sql(table));
     check_and_remove(session, inbox, target, statements).await
