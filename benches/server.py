@@ -34,6 +34,11 @@ def progress(text):
     print(time.strftime("%T"), text, file=sys.stderr, flush=True)
 
 
+def process_cpu_seconds(pid: int) -> float:
+    """Python lacks `clock_getcpuclockid`, so this computes Linux's number for that clock."""
+    return time.clock_gettime(~pid << 3 | 2)
+
+
 def use_program(path):
     """Chooses the inboxd to measure. Without a path, it makes a release build."""
     if not path:
@@ -188,11 +193,18 @@ class Server:
                         stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=self.log) as psql:
             yield sql
 
-    def cpu_seconds(self):
+    def cpu_seconds(self) -> float:
         """The CPU time of all the server's processes since its start."""
-        ticks, server = 0, self.process.pid
-        for pid in [server, *Path(f"/proc/{server}/task/{server}/children").read_text().split()]:
-            with contextlib.suppress(OSError):  # it has just ended, and counts as the server's own
-                fields = Path(f"/proc/{pid}/stat").read_text().rsplit(")")[1].split()
-                ticks += sum(map(int, fields[11:15]))  # utime, stime, cutime, cstime
-        return ticks / os.sysconf("SC_CLK_TCK")
+        server = self.process.pid
+        children = Path(f"/proc/{server}/task/{server}/children")
+        # A backend that ends meanwhile would be counted twice, or not at all.
+        for _ in range(100):
+            with contextlib.suppress(OSError):
+                pids = children.read_text().split()
+                running = sum(process_cpu_seconds(int(pid)) for pid in [server, *pids])
+                fields = Path(f"/proc/{server}/stat").read_text().rsplit(")")[1].split()
+                ended = sum(map(int, fields[13:15])) / os.sysconf("SC_CLK_TCK")  # cutime, cstime
+                if pids == children.read_text().split():
+                    return running + ended
+            time.sleep(0.001)
+        raise TimeoutError("the server's processes keep changing")

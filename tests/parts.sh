@@ -4,7 +4,7 @@
 
 # Tests of other people's programs. They check recipes that rarely change, so CI leaves them out.
 weekly_compatibility_tests=(
-    orms:: packages:: debezium:: redis::
+    orms:: packages:: debezium:: redis:: growth::
     http_checkers::no_request_causes_a_fault http_checkers::the_api_for_many_databases
 )
 

@@ -32,22 +32,36 @@ begin
   raise sqlstate 'IX999';  -- rolls everything back
 exception
   when sqlstate 'IX999' then
-  -- A check or a trigger may use a name that only the consumers' search_path finds, which is fine.
-  -- Report the error only if no schema has that name, or if the guard called the code, because the
-  -- guard restricts the search_path for consumers too.
+  -- A check or a trigger may use a name that only the consumers' search_path finds. Then the test
+  -- has proven nothing. But consumers fail too if the name has a schema, if no schema has that
+  -- name, or if the guard called the code, because the guard restricts their search_path as well.
+  -- The message may be in any language, so only the names in it are read.
   when undefined_function or undefined_table or undefined_object then
     get stacked diagnostics context = pg_exception_context;
-    if strpos(context, {guard}) > 0 or not exists (
+    if strpos(context, {guard}) = 0 and exists (
       select from (
-        select oid, relname from pg_class
-        union all select oid, proname from pg_proc
-        union all select oid, typname from pg_type
-      ) as object (oid, name)
+        select oid, relname, '42P01' from pg_class
+        union all select oid, proname, '42883' from pg_proc
+        union all select oid, typname, '42704' from pg_type
+        union all select oid, collname, '42704' from pg_collation
+        union all select oid, cfgname, '42704' from pg_ts_config
+      ) as object (oid, name, code)
+      -- The types of a function's arguments have their schemas.
+      cross join regexp_replace(sqlerrm, '\(.*\)', '()') as message
       where oid >= 16384  -- lower oids belong to built-in objects
-        and sqlerrm ~ ('(^|[^[:alnum:]_])' || regexp_replace(name, '[^[:alnum:]_]', '.', 'g')
-          || '($|[^[:alnum:]_.])')
+        and code = sqlstate and message !~ '\.\S' and case when strpos(message, name) > 0 then
+          -- Unlike a word of the message, a name has arguments or is in some kind of quotes.
+          message ~ format('(^|\W)%1$s\(|[^\w ] ?%1$s ?[^\w ]',
+            regexp_replace(name, '\W', '\\\&', 'g'))
+        end
+      union all
+      -- An operator without a schema follows a space. Its operands' types have their schemas.
+      select from pg_operator
+      where oid >= 16384 and sqlstate = '42883' and strpos(sqlerrm, ' ' || oprname || ' ') > 0
+        and (sqlerrm ~ '\.\S' or strpos(sqlerrm, oprright::regtype::text) > 0)
     ) then
-      raise;
+      raise '%', sqlerrm using errcode = 'IX998';
     end if;
+    raise;
 end
 $body$

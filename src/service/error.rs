@@ -116,6 +116,11 @@ impl Error {
         self.sqlstate.as_deref() == Some("57014")
     }
 
+    /// Whether the test insert has met a name that another `search_path` than ours may find.
+    pub(crate) fn may_depend_on_search_path(&self) -> bool {
+        self.sqlstate.as_deref() == Some("IX998")
+    }
+
     pub(crate) fn is_permission_denied(&self) -> bool {
         self.sqlstate.as_deref() == Some("42501")
     }

@@ -101,7 +101,7 @@ impl Facts {
             let day = partition.range().unwrap().day().unwrap();
             let from = first_uuid(day.start());
             let to = first_uuid(day.end());
-            partition.bound = Some(format!("FOR VALUES FROM ('{from}') TO ('{to}')"));
+            partition.bound = Some(format!("FOR VALUES FROM ('{from}') TO ('{to}')").into());
         }
         facts
     }
@@ -498,7 +498,7 @@ pub(crate) fn partition(number: u32) -> Relation {
     let oid = 100 + number;
     Relation {
         oid,
-        bound: Some(format!("FOR VALUES FROM ('{from}') TO ('{to}')")),
+        bound: Some(format!("FOR VALUES FROM ('{from}') TO ('{to}')").into()),
         unique_indexes: vec![primary_key(&partition_name(number))],
         triggers: vec![Trigger::of_partition_changes(&names())],
         ..relation(partition_name(number))

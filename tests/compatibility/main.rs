@@ -13,6 +13,7 @@ mod broker;
 mod browser;
 mod debezium;
 mod extensions;
+mod growth;
 mod guides;
 mod http_checkers;
 mod languages;

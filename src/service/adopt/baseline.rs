@@ -28,12 +28,12 @@ impl Baseline {
     /// Must be called before any other fact for the step is read.
     pub(super) async fn read(session: &mut Session, table: &QualifiedName) -> Result<Self> {
         let oid = catalog::table(session, table).await?.oid;
-        let dependents = Comparison::new(table, sql_file!("catalog/dependents"));
+        let dependents = Comparison::new(oid, sql_file!("catalog/dependents"));
         Ok(Self {
-            after_exclusive_lock: vec![dependents.require_unchanged_sql(session, oid).await?],
+            after_exclusive_lock: vec![dependents.require_unchanged_sql(session).await?],
             after_first_lock: vec![
-                Comparison::of_description(table)
-                    .require_unchanged_sql(session, oid)
+                Comparison::of_description(oid)
+                    .require_unchanged_sql(session)
                     .await?,
             ],
         })
@@ -41,8 +41,9 @@ impl Baseline {
 }
 
 /// Compares the rows of a catalog query about a table with expected ones, within a transaction.
-pub(super) struct Comparison<'a> {
-    table: &'a QualifiedName,
+pub(super) struct Comparison {
+    /// The table's oid. The login role may not be allowed to look up its name.
+    table: u32,
     query: Sql,
 }
 
@@ -51,12 +52,12 @@ struct Rows {
     parts: Value,
 }
 
-impl<'a> Comparison<'a> {
-    pub(super) fn of_description(table: &'a QualifiedName) -> Self {
+impl Comparison {
+    pub(super) fn of_description(table: u32) -> Self {
         Self::new(table, sql_file!("catalog/description"))
     }
 
-    fn new(table: &'a QualifiedName, file: &'static str) -> Self {
+    fn new(table: u32, file: &'static str) -> Self {
         let query = sql!(
             "select coalesce(json_agg(part), '[]') as parts from ({file}\n) as part",
             file = Sql::fixed(file)
@@ -65,9 +66,8 @@ impl<'a> Comparison<'a> {
     }
 
     /// Reads the rows, and returns a statement that fails with a busy error once they differ.
-    /// It reads by `oid`, because the login role may not be allowed to look up the table's name.
-    async fn require_unchanged_sql(&self, session: &mut Session, oid: u32) -> Result<Sql> {
-        let input = [("table", oid.to_string())];
+    async fn require_unchanged_sql(&self, session: &mut Session) -> Result<Sql> {
+        let input = [("table", self.table.to_string())];
         let rows: Rows = session.read_prepared(self.query.clone(), &input).await?;
         self.require_sql(session, &rows.parts, sql!("serialization_failure"))
             .await
@@ -83,7 +83,7 @@ impl<'a> Comparison<'a> {
         let prepared = session.prepare(self.query.clone()).await?;
         Ok(sql!(
             sql_file!("adopt/compare"),
-            table = self.table.quoted(),
+            table = self.table.to_string(),
             query = prepared.as_literal(),
             expected = Sql::json(expected),
             condition,

@@ -219,9 +219,8 @@ fn management_step(
         if partition.range().is_none() || partition.marker().is_some() {
             continue;
         }
-        }
         // A former inbox has lost the names of its partitions, and they may have been renamed.
-        let marker = if inbox.parent.has_change_trigger(partition) {
+        let marker = if table.has_change_trigger(partition) {
             PartitionMarker::default()
         } else {
             PartitionMarker::of_users_partition()

@@ -1,6 +1,6 @@
 //! Formats the results of commands as human-readable text.
 
-use std::{io::Write, iter::zip, net::SocketAddr};
+use std::{collections::BTreeMap, io::Write, iter::zip, net::SocketAddr};
 
 use chrono::{DateTime, TimeDelta, Utc};
 use tabwriter::TabWriter;
@@ -522,12 +522,15 @@ fn health_report(snapshot: &Snapshot, inboxes_text: &str) -> String {
     for advice in &snapshot.advice {
         text += &format!("Advice: {}\n", one_line(&advice.text));
     }
-    if !snapshot.untested.is_empty() {
-        let names = one_line(list(&snapshot.untested));
+    let mut untested: BTreeMap<&String, Vec<&QualifiedName>> = BTreeMap::new();
+    for (inbox, reason) in &snapshot.untested_reasons {
+        untested.entry(reason).or_default().push(inbox);
+    }
+    for (reason, inboxes) in untested {
         text += &format!(
-            "inboxd has not tested whether duplicates are detected in {names}. The test inserts a \
-             stored message again and rolls the insert back. inboxd runs the test only if it is \
-             connected as the owner of the inbox, and row-level security is not forced.\n"
+            "inboxd has not tested whether inserts work and duplicates are detected in {}. {}\n",
+            one_line(list(&inboxes)),
+            one_line(reason)
         );
     }
     if let Some(pause) = &snapshot.paused {
@@ -583,9 +586,6 @@ fn runway_text(runway: TimeDelta, now: DateTime<Utc>) -> String {
 
 /// Formats the planned steps under a heading for each day.
 pub(super) fn plan(plan: &Plan) -> String {
-    if plan.steps.is_empty() {
-        return "Nothing to do.".into();
-    }
     let is_same_day =
         |a: &PlannedStep, b: &PlannedStep| Day::containing(a.at) == Day::containing(b.at);
     let mut text = String::new();
@@ -598,6 +598,13 @@ pub(super) fn plan(plan: &Plan) -> String {
     for steps_of_day in plan.steps.chunk_by(is_same_day) {
         text += &format!("{}\n", date(steps_of_day[0].at, clock::now()));
         text.extend(steps_of_day.iter().map(planned_step_lines));
+    }
+    if plan.steps.is_empty() {
+        text += "Nothing to do.\n";
+    }
+    if let Some((at, partition)) = &plan.next_removal {
+        let (at, partition) = (time(*at, clock::now()), one_line(partition));
+        text += &format!("The next removal is that of {partition}, on {at}.\n");
     }
     text
 }

@@ -1,11 +1,15 @@
 //! `inboxd plan`: shows the steps that future maintenance runs will take. It changes nothing.
 
+mod timetable;
+
 use chrono::{DateTime, TimeDelta, Utc};
 use serde::Serialize;
 use tokio_util::sync::CancellationToken;
 use utoipa::ToSchema;
 
+use self::timetable::Timetable;
 use crate::service::{
+    config::Cron,
     error::{Error, Result},
     inbox::{Day, Inbox, QualifiedName, Safeguards},
     inspect::UnusableTable,
@@ -20,6 +24,9 @@ pub(crate) struct Plan {
     pub(crate) steps: Vec<PlannedStep>,
     /// The current maintenance pause, or `null`. The steps are dated as if it ended now.
     pub(crate) paused: Option<Pause>,
+    /// The time and the partition of the first removal, if the steps include none.
+    #[serde(skip)]
+    pub(crate) next_removal: Option<(DateTime<Utc>, QualifiedName)>,
     #[serde(skip)]
     pub(crate) unusable_tables: Vec<UnusableTable>,
 }
@@ -56,13 +63,24 @@ impl PlannedStep {
     }
 }
 
-/// Returns the steps of a run now, and of the runs in the next `days` days. Without `days`, it
-/// looks far enough ahead for the removals that a change of the policy makes due.
-pub(crate) async fn preview(context: &Context, days: Option<u16>) -> Result<Plan> {
+/// How far a plan looks ahead.
+#[derive(Clone, Copy)]
+struct Horizon {
+    days: u16,
+    /// Whether it includes the removals that become due within these days, but run after them.
+    has_later_removals: bool,
+}
+
+/// Returns the steps that are due now, and those of the runs in the next `days` days. Without
+/// `days`, it looks far enough ahead for the removals that a change of the policy makes due.
+pub(crate) async fn preview(context: &Context, cron: &Cron, days: Option<u16>) -> Result<Plan> {
     let mut session = context.database.connect().await?;
     let mut observation = context.observe(&mut session).await?;
     let days_for_removals = preview_settings(&mut session, &mut observation, context).await;
-    let days = days.unwrap_or(days_for_removals);
+    let horizon = Horizon {
+        days: days.unwrap_or(days_for_removals),
+        has_later_removals: days.is_none(),
+    };
 
     let kept = kept_partitions(&mut session, &observation).await?;
     // A long forecast is CPU-bound, and must not block the async threads that run maintenance.
@@ -70,13 +88,11 @@ pub(crate) async fn preview(context: &Context, days: Option<u16>) -> Result<Plan
     // could keep any number of threads busy.
     let abandoned = CancellationToken::new();
     let _cancel_on_drop = abandoned.clone().drop_guard();
-    tokio::task::spawn_blocking(move || Plan {
-        steps: forecast_all(&observation, days, &kept, &abandoned),
-        paused: observation.pause,
-        unusable_tables: observation.unusable_tables,
-    })
-    .await
-    .map_err(Error::bug)
+    let cron = cron.clone();
+    let forecast = move || forecast_all(observation, &cron, horizon, &kept, &abandoned);
+    tokio::task::spawn_blocking(forecast)
+        .await
+        .map_err(Error::bug)
 }
 
 /// Applies the settings that the next run of this process would store, in memory only. A service
@@ -162,24 +178,49 @@ async fn kept_partitions(
 /// Forecasts the steps of all inboxes, in the order in which runs would apply them. `kept` has the
 /// partitions that `keep_while` keeps at present.
 fn forecast_all(
-    observation: &Observation,
-    days: u16,
+    observation: Observation,
+    cron: &Cron,
+    horizon: Horizon,
     kept: &[QualifiedName],
     abandoned: &CancellationToken,
-) -> Vec<PlannedStep> {
+) -> Plan {
     let conditions = observation.conditions_without_pause();
-    let mut planned = Vec::new();
+    let last_day = Day::containing(conditions.now).plus(horizon.days.into());
+    let (mut steps, mut next_removals) = (Vec::new(), Vec::new());
     for inbox in &observation.inboxes {
-        let runs = plan::forecast(inbox.clone(), conditions, days);
-        for (at, step) in runs.take_while(|_| !abandoned.is_cancelled()).flatten() {
-            let planned_step = PlannedStep::new(at, step, inbox, kept);
+        let timetable = Timetable::new(inbox, cron, conditions);
+        let runs = plan::forecast(inbox.clone(), conditions, horizon.days);
+        let due_steps = runs.take_while(|_| !abandoned.is_cancelled()).flatten();
+        let dated = due_steps.filter_map(|(due, step)| {
+            let at = match step.phase {
+                Phase::Freeze => return None,
+                // It is always listed, because `inboxd run` would not wait for the schedule.
+                Phase::Remove if due == conditions.now => timetable.scheduled_run(due)?,
+                Phase::Remove => timetable
+                    .removal_of(step.target()?)
+                    .filter(|at| horizon.has_later_removals || *at < last_day.end())?,
+                // The simulated runs are hourly, but these steps become due with a new day.
+                _ => conditions.now.max(Day::containing(due).start()),
+            };
+            Some((at, step))
+        });
+        for (at, step) in dated.chain(timetable.freezes(last_day)) {
+            let planned = PlannedStep::new(at, step, inbox, kept);
             // Of the steps that would remove a kept partition, only the first is shown.
-            let is_first_of_removal = matches!(planned_step.step.action, Action::Detach(_));
-            if !planned_step.is_kept || is_first_of_removal {
-                planned.push(planned_step);
+            if !planned.is_kept || matches!(planned.step.action, Action::Detach(_)) {
+                steps.push(planned);
             }
         }
+        next_removals.extend(timetable.next_removal(kept));
     }
-    planned.sort_by_key(|planned| (planned.at, planned.step.phase));
-    planned
+    steps.sort_by_key(|planned| (planned.at, planned.step.phase));
+
+    let is_removal = |it: &PlannedStep| it.step.phase == Phase::Remove && !it.is_kept;
+    let has_removal = steps.iter().any(is_removal);
+    Plan {
+        steps,
+        paused: observation.pause,
+        next_removal: next_removals.into_iter().min().filter(|_| !has_removal),
+        unusable_tables: observation.unusable_tables,
+    }
 }

@@ -3,7 +3,10 @@
 //! Repeated checks are cheap and only read. Table metadata is cached, and most checks send no test
 //! insert: `test_inserts.rs` decides when one is due.
 
-use std::{collections::HashMap, time::Duration};
+use std::{
+    collections::{BTreeMap, HashMap},
+    time::Duration,
+};
 
 use serde_json::Value;
 use uuid::Uuid;
@@ -18,7 +21,7 @@ use super::{
 use crate::clock;
 use crate::service::{
     error::{Error, ErrorKind, Result},
-    inbox::{Parent, QualifiedName, Scope, Settings},
+    inbox::{Inbox, Parent, QualifiedName, Scope, Settings},
     postgres::{
         RunRecord, Session, Store,
         catalog::{
@@ -151,17 +154,15 @@ impl Checker {
         }
 
         let observation = evidence.observation;
+        let untested_reasons = self.untested_reasons(&observation);
         let snapshot = Snapshot {
             status: Status::of(&problems),
             observed_at: Some(observation.now),
             stale: false,
-            inboxes: InboxView::all(
-                &observation,
-                &self.statistics,
-                &problems,
-                &observation.scope,
-            ),
-            untested: self.untestable_inboxes(&observation),
+            inboxes: InboxView::all(&observation, &self.statistics, &problems),
+            untested: untested_reasons.keys().cloned().collect(),
+            untested_reasons,
+            untestable: self.untestable_inboxes(&observation),
             problems,
             advice: observation.advice(),
             last_run: evidence.last_run,
@@ -319,6 +320,14 @@ impl Checker {
         // Judge again, so that the failed tests are merged and sorted with the other problems.
         evidence.failed_inserts = self.test_inserts.failed.clone();
         Ok(judge(evidence, inboxd))
+    }
+
+    fn untested_reasons(&self, observation: &Observation) -> BTreeMap<QualifiedName, String> {
+        let with_reason = |inbox: &Inbox| {
+            let reason = self.test_inserts.reason_if_untested(&self.session, inbox)?;
+            Some((inbox.name().clone(), reason))
+        };
+        observation.inboxes.iter().filter_map(with_reason).collect()
     }
 
     fn untestable_inboxes(&self, observation: &Observation) -> Vec<QualifiedName> {

@@ -11,7 +11,7 @@ use super::{PartitionView, Problem, Status};
 use crate::clock;
 use crate::service::{
     format,
-    inbox::{Day, FilterProgress, Inbox, PartitionBy, Policy, QualifiedName, Scope, Stage},
+    inbox::{Day, FilterProgress, Inbox, PartitionBy, Policy, QualifiedName, Stage},
     plan::{Action, plan},
     postgres::catalog::statistics::StatisticsByTable,
     run::Observation,
@@ -106,11 +106,10 @@ impl InboxView {
         observation: &Observation,
         statistics: &StatisticsByTable,
         problems: &[Problem],
-        scope: &Scope,
     ) -> Vec<Self> {
         let mut views = Vec::new();
         for inbox in &observation.inboxes {
-            let settings = scope.settings_for(inbox.name());
+            let settings = observation.scope.settings_for(inbox.name());
             views.push(Self {
                 pending_change: settings.pending_change(inbox.policy()),
                 ..Self::new(inbox, statistics, observation)

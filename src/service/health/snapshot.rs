@@ -1,6 +1,6 @@
 //! The result of one health check. `GET /v1/status`, the web UI, metrics and CLI all show it.
 
-use std::cmp::Reverse;
+use std::{cmp::Reverse, collections::BTreeMap};
 
 use chrono::{DateTime, Utc};
 use serde::Serialize;
@@ -30,10 +30,16 @@ pub(crate) struct Snapshot {
     pub(crate) advice: Vec<Advice>,
     /// The inboxes, sorted by name.
     pub(crate) inboxes: Vec<InboxView>,
-    /// The inboxes that the health check does not test with an insert, because inboxd is not
-    /// connected as their owner, or because they have forced row-level security.
+    /// The inboxes that the health check may not test with an insert, or whose last test insert
+    /// has ended without a result.
     #[schema(value_type = Vec<String>)]
     pub(crate) untested: Vec<QualifiedName>,
+    /// For each of the untested inboxes, its name and the reason.
+    #[schema(value_type = BTreeMap<String, String>)]
+    pub(crate) untested_reasons: BTreeMap<QualifiedName, String>,
+    /// The inboxes that this process may not test, although another one may.
+    #[serde(skip)]
+    pub(crate) untestable: Vec<QualifiedName>,
     /// The last maintenance run that has finished, even if it took no steps.
     pub(crate) last_run: Option<RunRecord>,
     /// The service's cron pattern, in UTC. `null` on the command line, which cannot know it.
@@ -67,7 +73,7 @@ impl Snapshot {
         // If this process may not send a test insert, it must not end the problem that another
         // process has recorded for a failed one.
         let except = self
-            .untested
+            .untestable
             .iter()
             .flat_map(|inbox| {
                 [Status::Warning, Status::Failing]

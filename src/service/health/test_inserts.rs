@@ -36,6 +36,14 @@ const WATCH_TIME: Duration = Duration::from_secs(3);
 
 const WATCH_INTERVAL: Duration = Duration::from_millis(250);
 
+const MAY_NOT_TEST: &str = "The test inserts a stored message again and rolls the insert back. \
+    inboxd runs the test only if it is connected as the owner of the inbox, and row-level security \
+    is not forced.";
+
+const NEEDS_SEARCH_PATH: &str = "A trigger or a check uses that name without its schema, which \
+    may work for consumers. To have the inbox tested, add the schema to the name, or give the \
+    function its own search_path.";
+
 /// What the test of an inbox has found.
 #[derive(Clone)]
 pub(super) enum Failure {
@@ -55,6 +63,8 @@ pub(super) struct TestInserts {
     /// The tablespaces that had free space in this check. `None` is the database's default.
     tested_tablespaces: BTreeSet<Option<Identifier>>,
     pub(super) failed: HashMap<QualifiedName, Failure>,
+    /// The errors in which the last tests have ended without a result.
+    unproven: HashMap<QualifiedName, Error>,
     /// Whether a test has ended a deduplication gap, so that the observation is out of date.
     pub(super) has_ended_gap: bool,
 }
@@ -66,6 +76,7 @@ impl TestInserts {
             schedules: HashMap::new(),
             tested_tablespaces: BTreeSet::new(),
             failed: HashMap::new(),
+            unproven: HashMap::new(),
             has_ended_gap: false,
         }
     }
@@ -73,6 +84,26 @@ impl TestInserts {
     /// Makes the test of every inbox due again.
     pub(super) fn make_all_due(&mut self) {
         self.schedules.clear();
+    }
+
+    /// Why the health status does not rest on a test insert into this inbox. `None` if it does.
+    pub(super) fn reason_if_untested(&self, session: &Session, inbox: &Inbox) -> Option<String> {
+        if !may_test(session, inbox) {
+            return Some(MAY_NOT_TEST.into());
+        }
+        let error = self.unproven.get(inbox.name())?;
+        // Any other message may quote a row, and the health status needs no token.
+        Some(if error.may_depend_on_search_path() {
+            format!(
+                "The test insert ended in the error: {}. {NEEDS_SEARCH_PATH}",
+                error.message
+            )
+        } else if error.kind == ErrorKind::Busy {
+            "The test insert took too long, or met a lock.".into()
+        } else {
+            let code = error.sqlstate.as_deref().unwrap_or_default();
+            format!("The test insert found only an old message, for which it failed with {code}.")
+        })
     }
 
     /// Sends the tests that are due. An inbox whose inserts are known to be broken gets none.
@@ -170,6 +201,8 @@ impl TestInserts {
             .map(|(inbox, activity)| (inbox.name(), *activity))
             .collect();
         self.failed.retain(|name, _| activities.contains_key(name));
+        self.unproven
+            .retain(|name, _| activities.contains_key(name));
         self.schedules.retain(|name, schedule| {
             activities
                 .get(name)
@@ -187,7 +220,7 @@ impl TestInserts {
     ) -> Result<TestOutcome> {
         let may_end_gap = inbox.has_failed_test && may_test(session, inbox);
         if self.schedules.contains_key(inbox.name()) && !may_end_gap {
-            return Ok(TestOutcome::Skipped);
+            return Ok(TestOutcome::NotDue);
         }
 
         let tablespace = &inbox.parent.tablespace;
@@ -219,8 +252,22 @@ impl TestInserts {
         result: Result<TestOutcome>,
     ) -> Result<()> {
         let schedule = TestSchedule::after_test(activity);
+        if !matches!(result, Ok(TestOutcome::NotDue)) {
+            self.unproven.remove(name);
+        }
         match result {
-            Ok(TestOutcome::Skipped) => {}
+            Ok(TestOutcome::NotDue) => {}
+            // The next check tries again, so an earlier failure stands until then.
+            Ok(TestOutcome::Interrupted(error)) => {
+                self.schedules.remove(name);
+                self.unproven.insert(name.clone(), error);
+            }
+            // This can last for ever, and must not keep a failure that has been cured.
+            Ok(TestOutcome::Inconclusive(error)) => {
+                self.schedules.insert(name.clone(), schedule);
+                self.failed.remove(name);
+                self.unproven.insert(name.clone(), error);
+            }
             Ok(TestOutcome::Passed) => {
                 self.schedules.insert(name.clone(), schedule);
                 self.failed.remove(name);

@@ -10,7 +10,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use chrono::{DateTime, Utc};
 use serde::{Deserialize, Serialize};
 
-use super::{Bound, Day, Filter, Range, marker};
+use super::{Bound, Day, Filter, QualifiedName, Range, marker};
 
 /// The guard's sequence normally holds the latest day with inserts. It is set to this value, later
 /// than any real day, when rows were inserted without the check for duplicates.
@@ -63,6 +63,11 @@ impl GuardState {
             known_days: [day].into(),
             ..Self::default()
         }
+    }
+
+    /// Whether the signature has this name for the table.
+    pub(crate) fn was_installed_for(&self, table: &QualifiedName) -> bool {
+        self.signature.starts_with(&format!("{table} ("))
     }
 
     /// When the partition with this range was closed to inserts, which is the first closing that

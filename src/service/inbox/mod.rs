@@ -22,6 +22,7 @@ mod range;
 mod removal_rules;
 mod safeguards;
 mod saved_rows;
+mod scope;
 mod settings;
 mod stored_policy;
 mod wraparound;
@@ -50,7 +51,8 @@ pub(crate) use self::{
     removal_rules::RemovalRules,
     safeguards::Safeguards,
     saved_rows::SavedRows,
-    settings::{Scope, Settings},
+    scope::Scope,
+    settings::Settings,
     stored_policy::{Loosening, StoredPolicy},
     wraparound::{Advice, DAYS_FROZEN_EARLY, Wraparound},
 };

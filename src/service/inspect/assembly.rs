@@ -87,9 +87,10 @@ pub(super) fn assemble_inbox(
         key,
         stored,
     };
-    inbox
-        .partitions
-        .extend(unrecorded_losses(&inbox, is_recorded, now));
+    // An adoption can leave an inbox with any of those gaps to the first run, but it records it.
+    if !is_recorded {
+        inbox.partitions.extend(unrecorded_losses(&inbox, now));
+    }
     inbox.partitions.sort_by_key(|partition| partition.range);
     // This comes first, because a loss is harmless only once its retention has ended.
     inbox.set_retention_starts();
@@ -103,18 +104,15 @@ pub(super) fn assemble_inbox(
 /// 1. Everything up to today, if the inbox has no partition.
 /// 2. In a UUIDv7 inbox, the gaps between its partitions, which a run would fill with empty ones.
 /// 3. There, also the time after its last partition, if our functions have vanished too.
-///
-/// The adoption of a UUIDv7 table can leave each of these states to the first run. But it records
-/// the inbox, so the rules do not apply to a recorded UUIDv7 inbox.
-fn unrecorded_losses(inbox: &Inbox, is_recorded: bool, now: DateTime<Utc>) -> Vec<Partition> {
+fn unrecorded_losses(inbox: &Inbox, now: DateTime<Utc>) -> Vec<Partition> {
     let table = &inbox.parent;
     let end_of_today = Bound::At(Day::containing(now).end());
     let is_empty = inbox.partitions.is_empty() && table.partition_relations.is_empty();
 
     let mut gaps = Vec::new();
-    if is_empty && (table.is_guarded() || !is_recorded) {
+    if is_empty {
         gaps.push((Bound::Min, end_of_today));
-    } else if !table.is_guarded() && !is_recorded {
+    } else if !table.is_guarded() {
         let end_of = |partition: &Partition| partition.range.to.max(inbox.stored.removed_until);
         for pair in inbox.partitions.windows(2) {
             gaps.push((end_of(&pair[0]), pair[1].range.from.min(end_of_today)));
@@ -200,7 +198,8 @@ mod tests {
             check lost(&facts);
 
             unchanged() => "";
-            facts.table.partition_relations.clear() => "inbox_*";
+            facts.table.partition_relations.clear() => "";
+            { facts.copy = None; facts.table.partition_relations.clear() } => "inbox_*";
         }
         cases! {
             given facts = Facts::by_message_id().with(|facts| facts.rows.clear());

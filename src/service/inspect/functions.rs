@@ -5,7 +5,6 @@
 
 use sha2::{Digest, Sha256};
 
-use super::guard_defects::is_signature_of;
 use crate::service::inbox::{
     Function, FunctionMarker, GuardState, ObjectNames, OpenDays, OwnObjects, Parent, QualifiedName,
     marker::{self, REVISION},
@@ -102,7 +101,7 @@ pub(crate) fn outdated_functions(table: &Parent) -> Vec<FixedFunction> {
 /// Whether a table's functions name this very table. `None` if they name no table at all.
 pub(super) fn name_in_functions(table: &Parent) -> Option<bool> {
     if let Some(guard) = table.guard_state() {
-        return Some(is_signature_of(&guard.signature, table));
+        return Some(guard.was_installed_for(&table.name));
     }
     let name = table
         .functions()

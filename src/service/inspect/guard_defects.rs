@@ -187,11 +187,6 @@ pub(crate) fn guard_signature(table: &Parent, key: &Key, schema: &str) -> String
     )
 }
 
-/// Whether a [`guard_signature`] has the name of this table.
-pub(super) fn is_signature_of(signature: &str, table: &Parent) -> bool {
-    signature.starts_with(&format!("{} (", table.name))
-}
-
 fn signature_of_schema(schema: &str) -> String {
     format!(" in {schema}, ")
 }

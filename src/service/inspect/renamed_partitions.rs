@@ -50,9 +50,11 @@ mod tests {
     use super::*;
     use crate::service::{fixtures::*, inbox::PartitionMarker};
 
-    fn is_20_renamed(facts: &mut Facts, range: Range) -> bool {
+    fn is_20_renamed(facts: &Facts, range: Range) -> bool {
         let names = present_names(&facts.table);
-        is_renamed(facts.partition(20), range, names.as_ref())
+        let mut partitions = facts.table.attached();
+        let partition = partitions.find(|it| it.oid == partition(20).oid).unwrap();
+        is_renamed(partition, range, names.as_ref())
     }
 
     #[test]
@@ -69,7 +71,7 @@ mod tests {
             });
             cases! {
                 given facts = created.clone();
-                check is_20_renamed(&mut facts, day(20).into());
+                check is_20_renamed(&facts, day(20).into());
 
                 unchanged() => false;
                 facts.partition(20).name = name("days.evidence") => true;
@@ -93,12 +95,13 @@ mod tests {
         };
         let users = Some(PartitionMarker::of_users_partition().to_comment());
         cases! {
-            given facts = Facts::by_message_id().with(|it| it.partition(20).name = name("old"));
-            check [day(20).into(), all_past].map(|range| is_20_renamed(&mut facts, range));
+            given facts = Facts::by_message_id();
+            check [day(20).into(), all_past].map(|range| is_20_renamed(&facts, range));
 
-            unchanged() => [false, true];
+            facts.partition(20).name = name("old") => [false, true];
             facts.partition(20).name = ours("adopted") => [false, false];
-            facts.partition(20).comment = users => [false, false];
+            { facts.partition(20).comment = users; facts.partition(20).name = name("old") }
+                => [false, false];
         }
     }
 }

@@ -2,15 +2,38 @@
 //! vacuum the partition against wraparound before the partition is removed.
 
 use super::{Action, Conditions, Phase, Step, Target};
-use crate::service::inbox::{DAYS_FROZEN_EARLY, Day, Inbox};
+use crate::service::inbox::{DAYS_FROZEN_EARLY, Day, Inbox, QualifiedName};
 
-/// Plans a freeze at the two moments at which it is cheap:
+pub(super) fn freeze(inbox: &Inbox, conditions: Conditions) -> Vec<Step> {
+    let today = Day::containing(conditions.now);
+    let is_yesterday_closed = inbox.filter().is_some_and(|filter| filter.until == today);
+    let days = days_to_freeze(inbox, conditions, is_yesterday_closed);
+    let step = |day| freeze_once_today(inbox, day, today);
+    days.into_iter().filter_map(step).collect()
+}
+
+/// The freezes of a future run, by which earlier runs have created and closed the partitions.
+pub(crate) fn forecast_freezes(inbox: &Inbox, conditions: Conditions) -> Vec<Step> {
+    if inbox.is_pinned() {
+        return Vec::new();
+    }
+    let step = |day: Day| match inbox.partitions.last() {
+        Some(newest) if !newest.range.ends_by(day.start()) => {
+            freeze_once_today(inbox, day, Day::containing(conditions.now))
+        }
+        Some(_) | None => Some(freeze_step(inbox, inbox.object_names().partition(day), day)),
+    };
+    let days = days_to_freeze(inbox, conditions, inbox.guard.is_some());
+    days.into_iter().filter_map(step).collect()
+}
+
+/// A partition is frozen at the two moments at which that is cheap:
 ///
 /// 1. The filter's build has just changed the hint bits on all of yesterday's pages. Freezing
 ///    them now shares that write. A UUIDv7 inbox has no filter, and so would gain nothing.
 /// 2. Tomorrow's partition is empty. Freezing it resets the age that it has gained since it was
 ///    created.
-pub(super) fn freeze(inbox: &Inbox, conditions: Conditions) -> Vec<Step> {
+fn days_to_freeze(inbox: &Inbox, conditions: Conditions, is_yesterday_closed: bool) -> Vec<Day> {
     let Some(server) = conditions.wraparound else {
         return Vec::new();
     };
@@ -20,18 +43,17 @@ pub(super) fn freeze(inbox: &Inbox, conditions: Conditions) -> Vec<Step> {
     let policy = inbox.policy();
     let today = Day::containing(conditions.now);
 
-    let mut steps = Vec::new();
-    let is_yesterday_closed = inbox.filter().is_some_and(|filter| filter.until == today);
+    let mut days = Vec::new();
     let ages_despite_early_freeze = server.age_if_too_old(policy, DAYS_FROZEN_EARLY).is_some();
     if is_yesterday_closed && ages_despite_early_freeze {
-        steps.extend(freeze_once_today(inbox, today.plus(-1), today));
+        days.push(today.plus(-1));
     }
 
     // Without a freeze, a partition ages from its creation, which is `ahead` days before it begins.
     if server.age_if_too_old(policy, policy.ahead).is_some() {
-        steps.extend(freeze_once_today(inbox, today.plus(1), today));
+        days.push(today.plus(1));
     }
-    steps
+    days
 }
 
 /// Plans to freeze inboxd's partition of `day`, unless it has already been vacuumed today.
@@ -44,12 +66,15 @@ fn freeze_once_today(inbox: &Inbox, day: Day, today: Day) -> Option<Step> {
     if table.vacuumed_at.is_some_and(|at| at >= today.start()) {
         return None;
     }
+    Some(freeze_step(inbox, table.name.clone(), day))
+}
 
-    let partition = table.name.clone();
+fn freeze_step(inbox: &Inbox, partition: QualifiedName, day: Day) -> Step {
+    let range = day.into();
     let action = Action::Freeze(Target { partition, range });
     let reason = "freezing this partition now avoids a later anti-wraparound vacuum, or makes \
                   that vacuum cheaper";
-    Some(Step::new(inbox, Phase::Freeze, action, reason))
+    Step::new(inbox, Phase::Freeze, action, reason)
 }
 
 #[cfg(test)]

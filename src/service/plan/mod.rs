@@ -21,6 +21,7 @@ pub(crate) use self::forecast::simulate_steps;
 pub(crate) use self::{
     expire::{is_referenced, removal_at, removed_until},
     forecast::{MAX_FORECAST_DAYS, forecast, forecast_removals},
+    freeze::forecast_freezes,
     overdue::{expiry_after_hold, expiry_after_run, overdue_at},
     rules::{plan, store_policy},
     saved_rows::{remove_saved_rows, save_held_rows},

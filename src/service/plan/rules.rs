@@ -192,7 +192,9 @@ mod tests {
             check facts.reasons();
 
             facts.table.policy_comment = None => "the table had no stored policy";
-            facts.table.name = name("renamed") => "the inbox was renamed from public.inbox";
+            facts.table.name = name("renamed")
+                => "the inbox's functions are of an older revision, or have another name for it, \
+                    the inbox was renamed from public.inbox";
             facts.change_policy(|stored| stored.key = vec![id("old")])
                 => "a column of the message key was renamed";
             facts.role("billing").name = id("invoices") =>

@@ -31,14 +31,17 @@ pub(crate) enum TestOutcome {
     Passed,
     /// An older stored message violates a constraint, but the latest one does not.
     RedeliveriesFail(Error),
-    /// The test was not due, timed out or met a lock. A lock that stays is reported as a blockage.
-    Skipped,
+    /// The test has ended in an error that consumers need not get, and so has proven nothing.
+    Inconclusive(Error),
+    /// The test has timed out or met a lock. A lock that stays is reported as a blockage.
+    Interrupted(Error),
+    NotDue,
 }
 
 impl TestOutcome {
     /// Whether this test has passed after an earlier one had failed.
     pub(crate) fn ends_gap(&self, inbox: &Inbox) -> bool {
-        inbox.has_failed_test && !matches!(self, Self::Skipped)
+        inbox.has_failed_test && matches!(self, Self::Passed | Self::RedeliveriesFail(_))
     }
 }
 
@@ -84,7 +87,8 @@ pub(crate) async fn test_insert(
         test_recent_message(session, inbox, &partitions).await
     };
     match result {
-        Err(error) if error.kind == ErrorKind::Busy => Ok(TestOutcome::Skipped),
+        Err(error) if error.kind == ErrorKind::Busy => Ok(TestOutcome::Interrupted(error)),
+        Err(error) if error.may_depend_on_search_path() => Ok(TestOutcome::Inconclusive(error)),
         result => result,
     }
 }
@@ -124,7 +128,7 @@ async fn used_partitions(session: &mut Session, partitions: &[&Partition]) -> Re
     session.fetch_value(&Role::Login, query).await
 }
 
-/// Like [`insert_again`], but passes despite an error that says nothing about new messages.
+/// Like [`insert_again`], but does not fail for an error that says nothing about new messages.
 async fn test_older_message(
     session: &mut Session,
     inbox: &Inbox,
@@ -132,7 +136,8 @@ async fn test_older_message(
 ) -> Result<TestOutcome> {
     match insert_again(session, inbox, searches).await {
         Err(error) if is_decisive(&error) => Err(error),
-        Ok(()) | Err(_) => Ok(TestOutcome::Passed),
+        Err(error) => Ok(TestOutcome::Inconclusive(error)),
+        Ok(()) => Ok(TestOutcome::Passed),
     }
 }
 
@@ -192,6 +197,7 @@ async fn test_unvalidated_checks(session: &mut Session, inbox: &Inbox) -> Result
             Ok(TestOutcome::RedeliveriesFail(error))
         }
         Err(error) if is_decisive(&error) => Err(error),
+        // The usual test has passed, which an old row's error does not disprove.
         Ok(()) | Err(_) => Ok(TestOutcome::Passed),
     }
 }
@@ -321,7 +327,7 @@ fn find_sample_sql(inbox: &Inbox, partition: &Partition) -> Sql {
          end if;",
         lock = lock_sample_sql(inbox),
         inbox = inbox.name(),
-        within = partitions::within_sql(partition.range, inbox),
+        within = partitions::roughly_within_sql(partition.range, inbox),
         key = inbox.key.names(),
     )
 }

@@ -76,7 +76,8 @@ impl Context {
     pub(crate) async fn with_recorded_policies(&self, session: &mut Session) -> Self {
         // The command itself explains why the schema `inboxd` cannot be read.
         let remembered = store::remembered_if_present(session).await;
-        let copies = remembered.unwrap_or_default().inboxes.into_iter();
+        let copies = remembered.unwrap_or_default().records.into_iter();
+        let copies = copies.map(|record| record.stored);
         let mut context = self.clone();
         context.scope.policies = copies.map(|copy| (copy.table, copy.policy)).collect();
         context

@@ -153,7 +153,7 @@ impl Metadata {
 fn with_policies(scope: &Scope, inboxes: &[Inbox], unusable: &[UnusableTable]) -> Scope {
     let former = unusable
         .iter()
-        .filter_map(|table| Some((table.name.clone(), table.former_policy.clone()?)));
+        .filter_map(|table| Some((table.name.clone(), table.record.clone()?.policy)));
     let present = inboxes
         .iter()
         .map(|inbox| (inbox.name().clone(), inbox.policy().clone()));

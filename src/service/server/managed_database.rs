@@ -20,7 +20,7 @@ use super::{
     webhook::Webhook,
 };
 use crate::service::{
-    config::Config,
+    config::{Config, Cron},
     error::{Error, Result},
     health::{Problem, Snapshot, check},
     inbox::QualifiedName,
@@ -40,6 +40,7 @@ const FIRST_CHECK_WAIT: Duration = Duration::from_secs(2);
 #[derive(Clone)]
 pub(super) struct ManagedDatabase {
     pub(super) context: Context,
+    pub(super) cron: Arc<Cron>,
     pub(super) runs: Runs,
     pub(super) watchdog: Watchdog,
     /// Whether the token of the request that has this handle may make changes.
@@ -92,6 +93,7 @@ impl ManagedDatabase {
 
         let database = Self {
             context,
+            cron: Arc::new(config.schedule.cron.clone()),
             runs,
             watchdog,
             may_change: false,

@@ -172,7 +172,7 @@ async fn an_ordinary_table_in_the_place_of_the_inbox_is_failing_until_it_is_unma
     scenario.inboxd(&["run"]).run().await;
     assert_eq!(
         scenario.problems().await,
-        ["inbox: the table is not partitioned by inbox_day"]
+        ["inbox: the table is not an inbox, but has a former name of the inbox public.old"]
     );
     scenario.ok(&["unmanage", "--inbox=inbox"]).await;
     assert_eq!(scenario.problems().await, [""; 0]);

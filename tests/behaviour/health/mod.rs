@@ -18,5 +18,6 @@ mod stalls;
 mod status;
 mod stuck_removals;
 mod test_inserts;
+mod untested;
 pub(crate) mod webhook;
 mod webhook_failures;

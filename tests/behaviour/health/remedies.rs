@@ -147,10 +147,12 @@ async fn the_statements_that_a_detached_partition_needs_are_offered_once_the_pau
 #[tokio::test]
 async fn the_remedy_for_a_replaced_comment_keeps_a_partition_that_must_stay() {
     let scenario = Scenario::inbox_with(&SHORT_LIFE).await;
-    scenario.ok(&["hold", FIRST_DAY]).await;
-    scenario.live_days(3).await;
     let comment = format!("comment on table {FIRST_PARTITION} is 'Legal hold'");
     scenario.app.execute(&comment).await;
+    for _ in 0..3 {
+        scenario.skip_days(1);
+        scenario.inboxd(&["run"]).run().await;
+    }
 
     let remedy = scenario.remedy().await;
     let steps = "With inboxd's comment, a run can remove the partition. If it must stay, make sure \

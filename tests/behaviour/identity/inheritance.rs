@@ -43,7 +43,12 @@ async fn an_adoption_inherits_and_names_the_policy_of_a_dropped_inbox() {
             .await;
         endure_days(&scenario, 4).await;
         assert!(scenario.is_attached("inbox_adopted").await);
-        assert!(scenario.problems().await.concat().contains("keep_while"));
+        scenario
+            .app
+            .execute("update inbox set topic = 'done'")
+            .await;
+        endure_days(&scenario, 1).await;
+        assert!(!scenario.exists("inbox_adopted").await);
     }
 }
 

@@ -283,7 +283,7 @@ async fn a_pasted_command_has_the_name_of_one_of_several_databases() {
     site.paste(&refusal, "--key id").await;
 
     // A warning in the log has a command too.
-    let init = format!("INBOXD_RETENTION=2d {on_staging} init --retention 30d >/dev/null");
+    let init = format!("INBOXD_RETENTION=60d {on_staging} init --retention 30d >/dev/null");
     site.paste(&site.shell(&init).await, " run").await;
     assert_eq!(state(&site.production.app).await, production);
 }

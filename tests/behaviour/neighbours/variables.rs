@@ -1,9 +1,10 @@
 //! A variable for all inboxes never makes one of several keep less.
 
+use chrono::{DateTime, Utc};
 use serde_json::Value;
 
 use crate::support::{
-    Output,
+    Output, eventually,
     scenario::{GUARDED, Scenario, UUIDV7},
 };
 
@@ -37,11 +38,15 @@ async fn a_table_that_is_adopted_beside_a_service_keeps_its_retention_with_a_war
     let adopt = "adopt --inbox=orders --yes --retention=90d";
     run(&scenario, adopt, &[]).await.success();
 
+    // A request starts no run while an earlier one is in progress.
     let adopted_at = scenario.server.clock.now();
-    service.send("POST", "/v1/runs").await;
-    let status = service
-        .status_after("/last_run/started_at", adopted_at)
-        .await;
+    let status = eventually("a run after the adoption", async || {
+        service.send("POST", "/v1/runs").await;
+        let status = service.status().await?;
+        let started_at: DateTime<Utc> = status["last_run"]["started_at"].as_str()?.parse().ok()?;
+        (started_at > adopted_at).then_some(status)
+    })
+    .await;
     assert!(status["problems"].to_string().contains(IGNORED), "{status}");
     assert_eq!(status["inboxes"][1]["pending_change"], Value::Null);
     assert_eq!(policy(&scenario, "orders").await["retention"], "90days");
@@ -65,7 +70,7 @@ async fn no_safeguard_is_loosened_until_the_command_of_the_warning_is_run() {
         }
         assert_eq!(policy(&scenario, "inbox").await, before);
         let plan = run(&scenario, "plan --days=5 --inbox=inbox", &variables).await;
-        assert!(!plan.stdout.contains("detach"), "{plan:?}");
+        assert!(!plan.stdout.contains("2 days"), "{plan:?}");
         let shown = run(&scenario, "policy", &variables).await;
         assert!(!shown.stdout.contains("will override"), "{shown:?}");
 

@@ -30,7 +30,7 @@ async fn second_day(mode: &str) -> Scenario {
 /// The numbers of the messages in a table of saved rows.
 async fn saved_in(database: &Database, table: &str) -> Vec<i32> {
     // PostgreSQL's JSON operators refuse a row that contains the character 0.
-    let number = r#"substring(saved_row::text from '"message_id":"[^"]*(....)"')::int"#;
+    let number = r#"substring(saved_row::text from '"message_id":"[^"]*([^"]{4})"')::int"#;
     let query = format!("select array(select {number} from {table} order by 1)");
     database.value(&query).await
 }

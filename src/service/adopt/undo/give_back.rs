@@ -90,9 +90,8 @@ impl<'a> GiveBack<'a> {
             ending.push(membership.add_table_sql(&parent.name));
         }
         if !self.undo.accepts_differences {
-            // The partition has the inbox's name by then. The baseline has used the same query, so
-            // inserts do not wait while it is planned.
-            let comparison = Comparison::of_description(&parent.name);
+            // The baseline has used the same query, so inserts do not wait while it is planned.
+            let comparison = Comparison::of_description(self.partition.oid);
             let differs = sql!("sqlstate 'IX010'");
             ending.push(
                 comparison

@@ -17,8 +17,7 @@ pub(crate) struct Relation {
     pub(crate) owner_lacks_rights: bool,
     pub(crate) comment: Option<String>,
     pub(crate) grants: Vec<Grant>,
-    /// The partition bound as PostgreSQL prints it: `FOR VALUES FROM (…) TO (…)`.
-    pub(crate) bound: Option<String>,
+    pub(crate) bound: Option<PartitionBound>,
     pub(crate) is_detach_pending: bool,
     /// Whether the partition is itself partitioned, as an adopted table may be.
     pub(crate) is_partitioned: bool,
@@ -52,19 +51,19 @@ impl Relation {
 
     /// The range of a partition. `None` for a default partition, and for any other relation.
     pub(crate) fn range(&self) -> Option<Range> {
-        Range::parse(self.bound.as_ref()?)
+        self.bound?.range
     }
 
     /// The partition's lower bound, if that is a UUID which stands for `instant`.
     pub(crate) fn lower_uuid_at(&self, instant: DateTime<Utc>) -> Option<Uuid> {
-        let (from, _) = bound_values(self.bound.as_ref()?)?;
-        (self.range()?.from == Bound::At(instant)).then_some(from.parse().ok()?)
+        let lower = self.bound?.lower_uuid?;
+        (self.range()?.from == Bound::At(instant)).then_some(lower)
     }
 
     /// The partition's upper bound, if that is a UUID which stands for `instant`.
     pub(crate) fn upper_uuid_at(&self, instant: DateTime<Utc>) -> Option<Uuid> {
-        let (_, to) = bound_values(self.bound.as_ref()?)?;
-        (self.range()?.to == Bound::At(instant)).then_some(to.parse().ok()?)
+        let upper = self.bound?.upper_uuid?;
+        (self.range()?.to == Bound::At(instant)).then_some(upper)
     }
 
     /// Whether this is the user's original table. `inboxd adopt` attaches it from `MINVALUE`,
@@ -97,6 +96,26 @@ impl Relation {
         self.comment
             .as_ref()
             .is_some_and(|comment| comment.starts_with(marker::MARKER))
+    }
+}
+
+/// A partition's `FOR VALUES FROM (…) TO (…)`. It is parsed once, because it is compared often.
+#[derive(Debug, Clone, Copy, Deserialize)]
+#[serde(from = "String")]
+pub(crate) struct PartitionBound {
+    range: Option<Range>,
+    lower_uuid: Option<Uuid>,
+    upper_uuid: Option<Uuid>,
+}
+
+impl<Text: AsRef<str>> From<Text> for PartitionBound {
+    fn from(text: Text) -> Self {
+        let (lower, upper) = bound_values(text.as_ref()).unwrap_or_default();
+        Self {
+            range: Range::parse(text.as_ref()),
+            lower_uuid: lower.parse().ok(),
+            upper_uuid: upper.parse().ok(),
+        }
     }
 }
 

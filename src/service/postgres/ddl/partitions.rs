@@ -133,14 +133,24 @@ pub(crate) fn copy_indexes_sql<'a>(
 
 /// Returns the SQL condition that a row belongs to this range.
 pub(crate) fn within_sql(range: Range, inbox: &Inbox) -> Sql {
+    let bounds = [lower_bound_sql, upper_bound_sql].map(|bound| bound(range, inbox));
+    between_sql(range, bounds, inbox)
+}
+
+/// Like [`within_sql`], but does not search for the neighbours, and so suits a loop over all
+/// partitions. It can be wrong about the UUIDs of the millisecond at either bound.
+pub(crate) fn roughly_within_sql(range: Range, inbox: &Inbox) -> Sql {
+    let bounds = [range.from, range.to].map(|bound| bound_sql(bound, inbox.partition_by));
+    between_sql(range, bounds, inbox)
+}
+
+fn between_sql(range: Range, [from, to]: [Sql; 2], inbox: &Inbox) -> Sql {
     let column = &inbox.parent.range_column;
     let mut within = vec![sql!("{column} is not null", column)];
     if let Bound::At(_) = range.from {
-        let from = lower_bound_sql(range, inbox);
         within.push(sql!("{column} >= {from}", column, from));
     }
     if let Bound::At(_) = range.to {
-        let to = upper_bound_sql(range, inbox);
         within.push(sql!("{column} < {to}", column, to));
     }
     Sql::join(within, " and ")

@@ -51,7 +51,11 @@ pub(super) async fn plan(
     }
 
     let plan = database
-        .execute(preview::preview(&database.context, Some(days)))
+        .execute(preview::preview(
+            &database.context,
+            &database.cron,
+            Some(days),
+        ))
         .await?;
     Ok(Json(plan))
 }

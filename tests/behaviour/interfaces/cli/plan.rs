@@ -1,5 +1,7 @@
 //! `inboxd plan`, and the dry run of `init`.
 
+mod schedule;
+
 use super::*;
 
 #[tokio::test]

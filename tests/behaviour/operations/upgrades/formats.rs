@@ -20,6 +20,7 @@ const REVISIONS: [&str; 2] = [
 ];
 
 const SHORTENED: &str = "inbox: the retention period was shortened from 30 days to 1 day";
+const UNSAVED: &str = "inbox: the rows that leave a held partition are not being saved";
 
 /// A restore gives each table a new oid and new transaction ids. inboxd would notice that and
 /// rebuild the filter, which an upgrade in place gives it no reason to do. So this replaces the
@@ -63,14 +64,15 @@ async fn stored_data(scenario: &Scenario) -> (Vec<Value>, Vec<Value>) {
 async fn the_inboxes_of_version_0_8_are_taken_over_under_traffic_with_their_filter() {
     let scenario = restore(Scenario::empty().await, VERSION_0_8).await;
     let filter = guard_state(&scenario).await["filter"].take();
-    assert_eq!(scenario.problems().await, [""; 0]);
+    assert_eq!(scenario.problems().await, [UNSAVED]);
 
     scenario.app.execute(CREATE_WORK).await;
     let traffic = Traffic::start(&scenario.app, usual_claim, 100).await;
     let init = scenario.ok(&["init", "--json"]).await;
     traffic.assert_processed_once(&scenario.app).await;
 
-    assert_eq!(init.steps().len(), 2, "{init:?}");
+    assert_eq!(init.steps().len(), 3, "{init:?}");
+    assert_eq!(init.done("save_held_rows"), ["inbox_2027_03_01"]);
     assert_eq!(init.done("upgrade"), ["events", "inbox"]);
     assert_eq!(guard_state(&scenario).await["revision"], 4);
     let has_owners_rights = "select prosecdef from pg_proc where proname ~ '^keep_while_'";
@@ -107,7 +109,8 @@ async fn the_data_of_each_revision_opens_whole_while_consumers_insert() {
             // Each inbox has its own table `work`, which a role's search path chooses.
             let role = format!("consumer_{number}");
             let setup = format!(
-                "create role {role} login in role billing; create schema authorization {role}"
+                "create role {role} login in role billing; create schema authorization {role};
+                 alter role {role} set search_path = {role}, public"
             );
             scenario.admin.execute(&setup).await;
             let consumer = scenario.admin.as_role(&role);
@@ -115,7 +118,7 @@ async fn the_data_of_each_revision_opens_whole_while_consumers_insert() {
             traffics.push((Traffic::start(&consumer, claim, 100).await, consumer));
         }
 
-        assert_eq!(scenario.problems().await, [SHORTENED]);
+        assert_eq!(scenario.problems().await, [UNSAVED, SHORTENED]);
         let before = stored_data(&scenario).await;
         let retentions = before.0.iter().map(|inbox| &inbox[1]["retention"]);
         assert_eq!(Vec::from_iter(retentions), ["2days", "1day", "90days"]);

@@ -133,6 +133,11 @@ pub(super) fn check_removal_sql(
         .iter()
         .find(|it| it.name == *partition && it.marker.is_some() && !it.is_held())
         .and_then(|it| it.comment.as_deref());
+    // The comment can spell the same policy differently. Another one is stored by an earlier step.
+    let policy = match &inbox.parent.policy_comment {
+        Some(comment) if inbox.is_policy_stored() => comment.clone(),
+        Some(_) | None => marker::encode(&inbox.stored),
+    };
     let mut statements = keep_while::fail_if_kept_sql(inbox, partition);
     statements.push(sql!(
         sql_file!("partitions/check_removal"),
@@ -140,7 +145,7 @@ pub(super) fn check_removal_sql(
         partition_name = partition.quoted(),
         inbox_name = inbox.name().quoted(),
         removable_comment,
-        policy = marker::encode(&inbox.stored),
+        policy,
         pause_lock = PAUSE_LOCK,
         is_attached = expected == Expected::Attached,
     ));
