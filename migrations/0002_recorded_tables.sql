@@ -1,7 +1,7 @@
 -- From version 2 on, the control schema records which table each inbox is:
 --
--- * The JSON in inboxd.inboxes.policy also has the table's oid and xmin as `table_version`, and the
---   inbox's earlier names as `former_names`. Each run writes both.
+-- * The JSON in inboxd.inboxes.policy also has `table_version`, which is the table's oid with the
+--   xmin of its column `ctid`, and the inbox's earlier names as `former_names`. Each run writes both.
 -- * The rows of inboxd.partitions whose inbox is the nil UUID are present days that another table
 --   has taken from an inbox.
 --

@@ -41,5 +41,7 @@ select candidate.oid::bigint, pg_get_userbyid(our_role) as owner, object.type as
   object.identity as name
 from candidate, pg_identify_object(catalog::regclass, candidate.oid, 0) as object
 where starts_with(obj_description(candidate.oid, catalog), 'Managed by inboxd')
+  -- Only a release lets the saved rows of a hold go.
+  and obj_description(candidate.oid, catalog) !~ '"is_released":false'
 -- Any role can imitate a guard, so those that this role may drop come first.
 order by not pg_has_role(our_role, 'member'), guard, position, object.identity

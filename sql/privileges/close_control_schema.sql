@@ -11,11 +11,11 @@ begin
     ))
     from pg_class where relnamespace = 'inboxd'::regnamespace and relkind = 'r'
   ) and not exists (
-    select from pg_inherits
-    join pg_class on pg_class.oid = inhrelid and relname !~ '_filter_[0-9]+$'
+    select from inboxd.inboxes as other
+    join inboxd.partitions on partitions.inbox = other.id
+    join pg_class on pg_class.oid = partitions.table_oid and relispartition
     cross join aclexplode(relacl)
-    where inhparent <> {inbox} and grantee = reader and privilege_type = 'SELECT'
-      and obj_description(inhrelid, 'pg_class') ~ 'Managed by inboxd'
+    where other.id <> {inbox} and grantee = reader and privilege_type = 'SELECT'
   ) then
     revoke select on all tables in schema inboxd from {role} cascade;
   end if;

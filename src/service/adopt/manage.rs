@@ -48,6 +48,7 @@ pub(super) async fn plan(
 
     let standing = Standing::read(session, table).await?;
     let predecessor = standing.predecessor.as_ref();
+    let request = &request.inheriting(predecessor.map(Predecessor::policy));
     let Some(key) = key.or_else(|| Key::new(table, predecessor?.key())) else {
         report.add([refusals::explain_unknown_key()]);
         return Ok(AdoptionPlan::without_steps(report, &source));
@@ -74,6 +75,7 @@ pub(super) async fn plan(
     }
     if let Some(predecessor) = predecessor {
         report.add(predecessor.check_condition(request, session, table).await?);
+        report.add(predecessor.check_holds(request));
     }
     report.add(refusals::check_owner(table));
     report.add(refusals::check_dependents_in_place(&source));

@@ -1,6 +1,8 @@
 //! What a table that is to be adopted has to do with the inboxes of its database: whose policy it
 //! inherits, whose place it takes, and whose functions it must leave alone.
 
+use std::time::Duration;
+
 use uuid::Uuid;
 
 use super::{AdoptionRequest, again::policy_flags, report::Finding};
@@ -17,6 +19,7 @@ use crate::service::{
     },
 };
 
+/// What the census says about the table that is to be adopted.
 #[derive(Default)]
 pub(super) struct Standing {
     pub(super) is_inbox: bool,
@@ -51,7 +54,7 @@ impl Standing {
             });
         };
         let predecessor = Predecessor::find(other, &census);
-        // A replaced inbox hands its functions over, unless it can still take messages.
+        // A replaced inbox hands its functions over, unless it still has a present day.
         let replaced = predecessor.as_ref().and_then(|it| it.replaced.as_ref());
         let is_done_with_them = |owner: &Parent| {
             let mut ranges = owner.attached().filter_map(Relation::range);
@@ -71,11 +74,9 @@ impl Standing {
 }
 
 impl Predecessor {
-    /// The first of these is the predecessor of a table:
-    ///
-    /// 1. The inbox whose present days it has taken.
-    /// 2. A dropped inbox whose name or policy it has.
-    /// 3. The inbox of which it is a copy.
+    /// The predecessor of a table is the inbox whose present days it has taken. Otherwise it is a
+    /// dropped inbox whose name or policy it has, or the inbox of which it is a copy, whichever has
+    /// the longer retention.
     fn find(other: &OtherTable, census: &Census) -> Option<Self> {
         let table = &other.table;
         let own_policy = table.stored_policy();
@@ -97,10 +98,9 @@ impl Predecessor {
         let dropped = orphans()
             .find(|it| it.stored.table == table.name)
             .or_else(|| orphans().find(|it| Some(it.stored.id) == own_id));
-        let stored = match dropped {
-            Some(record) => untrusted(record),
-            None => own_policy.filter(|_| other.likeness.is_some())?,
-        };
+        let copied = own_policy.filter(|_| other.likeness.is_some());
+        let candidates = copied.into_iter().chain(dropped.map(untrusted));
+        let stored = candidates.max_by_key(|it| it.policy.retention.unwrap_or(Duration::MAX))?;
         Some(Self {
             stored,
             record: dropped.map(|record| record.stored.id),
@@ -144,6 +144,24 @@ impl Predecessor {
                 "Add --keep-while with that condition, or with an empty value to do without it",
             )
         }))
+    }
+
+    /// Refuses to end the holds of a replaced inbox, as `inboxd unmanage` does.
+    pub(super) fn check_holds(&self, request: &AdoptionRequest) -> Option<Finding> {
+        let replaced = self.replaced.as_ref()?;
+        let is_held = |it: &&Relation| it.marker().is_some_and(|it| !it.holds.is_empty());
+        let held = &replaced.attached().find(is_held)?.name;
+        Some(Finding::change(
+            format!(
+                "the partition {held} of {} has a retention hold",
+                replaced.name
+            ),
+            format!(
+                "Move that partition to {} too, or release the hold with {}",
+                request.name,
+                request.base_command().release(held)
+            ),
+        ))
     }
 
     /// Says what the new inbox inherits, and what becomes of the predecessor.

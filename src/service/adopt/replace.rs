@@ -45,11 +45,13 @@ pub(super) async fn plan(
         return Ok(AdoptionPlan::without_steps(report, &source));
     };
 
-    let settings = new_inbox_settings(request, table, &source);
     // An inbox that still exists can only be replaced by a table that stays in place.
     let predecessor = Standing::read(session, table).await?.predecessor;
     let predecessor = predecessor.as_ref().filter(|it| !it.is_replaced());
-    let policy = predecessor.map_or_else(Policy::default, Predecessor::policy);
+    let inherited = predecessor.map(Predecessor::policy);
+    let request = &request.inheriting(inherited.clone());
+    let settings = new_inbox_settings(request, table, &source);
+    let policy = inherited.unwrap_or_default();
     let mut inbox = describe_new_inbox(table, &source, key, policy, &settings);
     let other_planned_inboxes = &[];
     match schemas::choose(session, &mut inbox, &settings, other_planned_inboxes).await {

@@ -3,10 +3,11 @@
 use std::time::Duration;
 
 use crate::service::{
-    inbox::{Identifier, QualifiedName, Settings},
+    inbox::{Identifier, Policy, QualifiedName, Settings},
     run::{Context, command::Command},
 };
 
+#[derive(Clone)]
 pub(crate) struct AdoptionRequest {
     pub(crate) context: Context,
     /// The command as the operator has typed it, from which a finding builds the next one.
@@ -28,6 +29,18 @@ pub(crate) struct AdoptionRequest {
 }
 
 impl AdoptionRequest {
+    /// The same request for a table that inherits a policy, which counts as its stored one.
+    pub(super) fn inheriting(&self, policy: Option<Policy>) -> Self {
+        let mut scope = self.context.scope.clone();
+        scope
+            .policies
+            .extend(policy.map(|it| (self.name.clone(), it)));
+        Self {
+            settings: scope.settings_for(&self.name),
+            ..self.clone()
+        }
+    }
+
     /// The command that makes the inbox an ordinary table again.
     pub(super) fn undo_command(&self) -> Command {
         self.base_command()

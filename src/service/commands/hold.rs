@@ -104,10 +104,9 @@ async fn begin_saving(
     }
 
     let first_day = marked_partitions(&inbox, day).find_map(|(it, _)| it.range.day());
-    let names = inbox.parent.objects.as_ref().map(|objects| &objects.names);
-    Ok(names
-        .zip(first_day)
-        .map(|(names, day)| names.saved_rows(day)))
+    let can_save = inbox.parent.objects.is_some() && inbox.parent.takes_triggers();
+    let table = first_day.map(|day| inbox.object_names().saved_rows(day));
+    Ok(table.filter(|_| can_save))
 }
 
 /// Ends the hold on a day, restarts its `removal_delay`, and removes its saved rows. Returns the name

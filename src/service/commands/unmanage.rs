@@ -37,8 +37,8 @@ pub(crate) struct Unmanaged {
     pub(crate) dropped: Vec<Leftover>,
 }
 
-/// Removes inboxd's comments and its record of the inbox, even if the table is gone. Fails while a
-/// partition is on hold, and if it finds nothing of such an inbox.
+/// Removes inboxd's comments and its record of the inbox, even if the table is gone. Fails while an
+/// existing inbox has a hold, and if it finds nothing of such an inbox.
 pub(crate) async fn unmanage(context: &Context) -> Result<Unmanaged> {
     let mut session = context.database.connect().await?;
     run_lock::acquire(&mut session).await?;

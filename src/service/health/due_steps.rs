@@ -75,7 +75,7 @@ impl<'a> DueSteps<'a> {
             self.failed_configuration_problem()
                 .or_else(|| self.failed_upgrade_problem()),
             self.removal_problem()
-                .or_else(|| self.blocked_filter_removal_problem()),
+                .or_else(|| self.blocked_clean_up_problem()),
             self.outdated_filter_problem(statistics)
                 .or_else(|| self.missing_buckets_problem()),
         ];
@@ -395,7 +395,7 @@ impl<'a> DueSteps<'a> {
 
     /// Warns if an old filter or released rows cannot be dropped. A lock, such as that of a dump,
     /// causes no warning, because it ends by itself.
-    fn blocked_filter_removal_problem(&self) -> Option<Problem> {
+    fn blocked_clean_up_problem(&self) -> Option<Problem> {
         let errors = self.errors_of_due_steps(Phase::RemoveFilter);
         let error = errors
             .into_iter()

@@ -87,7 +87,7 @@ pub(super) fn assemble_inbox(
         key,
         stored,
     };
-    // An adoption can leave an inbox with any of those gaps to the first run, but it records it.
+    // A newly adopted inbox may lack partitions too, but it has a record.
     if !is_recorded {
         inbox.partitions.extend(unrecorded_losses(&inbox, now));
     }

@@ -2,13 +2,14 @@
 //! record in the schema `inboxd` remembers which table that is.
 //!
 //! Nothing else proves it: an archive or a copy can have the policy, the triggers and the partitions.
+//! Here, an inbox's *present days* are its partitions for today and later.
 
 use std::collections::{HashMap, HashSet};
 
 use chrono::{DateTime, Utc};
 
 use super::{
-    functions::name_in_functions,
+    functions::is_named_by_its_functions,
     remembered::{Record, Remembered},
 };
 use crate::service::inbox::{
@@ -50,7 +51,7 @@ pub(crate) fn census(
     now: DateTime<Utc>,
 ) -> Census {
     // Of two recorded tables that use the same functions, the one that they name keeps them.
-    tables.sort_by_cached_key(|table| (name_in_functions(table) != Some(true), table.oid));
+    tables.sort_by_cached_key(|table| (is_named_by_its_functions(table) != Some(true), table.oid));
     let mut claims = Claims {
         orphans: remembered.records.clone(),
         ..Claims::default()
@@ -60,7 +61,7 @@ pub(crate) fn census(
     });
     claims.match_records(&tables, has_recorded_name);
     for table in &tables {
-        if claims.is_open(table) && is_named_by_itself(table, &tables, &claims, remembered) {
+        if claims.can_claim(table) && is_inbox_without_record(table, &tables, &claims, remembered) {
             claims.add(table, None);
         }
     }
@@ -107,7 +108,7 @@ struct Claims {
 
 impl Claims {
     /// Whether a table is no inbox yet, and could be one.
-    fn is_open(&self, table: &Parent) -> bool {
+    fn can_claim(&self, table: &Parent) -> bool {
         let prefix = table.object_prefix();
         !self.inboxes.contains_key(&table.oid)
             && table.has_our_comments()
@@ -126,7 +127,7 @@ impl Claims {
         for table in tables {
             let found = self.orphans.iter().position(|it| belongs(it, table));
             if let Some(index) = found
-                && self.is_open(table)
+                && self.can_claim(table)
             {
                 let record = self.orphans.remove(index);
                 self.add(table, Some(record));
@@ -158,13 +159,13 @@ fn has_recorded_name(record: &Record, table: &Parent) -> bool {
 /// A table may have no function that names a table: it has lost them, has none beside Citus, or is
 /// a UUIDv7 inbox of a revision before 4. Its policy must then name it. That proves less, because a
 /// search and replace in a dump changes the policy too, so no other table may have a claim.
-fn is_named_by_itself(
+fn is_inbox_without_record(
     table: &Parent,
     tables: &[Parent],
     claims: &Claims,
     remembered: &Remembered,
 ) -> bool {
-    if let Some(is_named) = name_in_functions(table) {
+    if let Some(is_named) = is_named_by_its_functions(table) {
         return is_named;
     }
     let Some(policy) = table.stored_policy() else {
@@ -188,7 +189,7 @@ fn is_named_by_itself(
 
 /// Whether a table's functions name it, or else are named after it.
 fn has_own_functions(table: &Parent) -> bool {
-    name_in_functions(table).unwrap_or_else(|| {
+    is_named_by_its_functions(table).unwrap_or_else(|| {
         let prefix = table.object_prefix();
         has_our_triggers(table) && prefix.is_some_and(|prefix| prefix.name == table.name.name)
     })

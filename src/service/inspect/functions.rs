@@ -99,7 +99,7 @@ pub(crate) fn outdated_functions(table: &Parent) -> Vec<FixedFunction> {
 }
 
 /// Whether a table's functions name this very table. `None` if they name no table at all.
-pub(super) fn name_in_functions(table: &Parent) -> Option<bool> {
+pub(super) fn is_named_by_its_functions(table: &Parent) -> Option<bool> {
     if let Some(guard) = table.guard_state() {
         return Some(guard.was_installed_for(&table.name));
     }

@@ -16,7 +16,7 @@ pub(super) fn upgrade(inbox: &Inbox) -> Option<Step> {
     if !is_outdated || inbox.guard_defects().next().is_some() {
         return None;
     }
-    let reason = "the inbox's functions are of an older revision, or have another name for it";
+    let reason = "the inbox's functions are of an older revision, or have its former name";
     Some(Step::new(inbox, Phase::Upgrade, Action::Upgrade, reason))
 }
 

@@ -193,7 +193,7 @@ mod tests {
 
             facts.table.policy_comment = None => "the table had no stored policy";
             facts.table.name = name("renamed")
-                => "the inbox's functions are of an older revision, or have another name for it, \
+                => "the inbox's functions are of an older revision, or have its former name, \
                     the inbox was renamed from public.inbox";
             facts.change_policy(|stored| stored.key = vec![id("old")])
                 => "a column of the message key was renamed";

@@ -189,7 +189,7 @@ pub(crate) enum Action {
     Analyze(Target),
     /// Create the table and the trigger that save the rows which leave a held partition.
     SaveHeldRows(Target),
-    /// Drop them after the release.
+    /// Drop the trigger and the saved rows of a released hold.
     RemoveSavedRows {
         table: QualifiedName,
     },

@@ -90,3 +90,21 @@ async fn a_table_with_the_name_of_a_renamed_inbox_inherits_nothing_and_leaves_it
     }
     assert_eq!(scenario.problems().await, [""; 0]);
 }
+
+#[tokio::test]
+async fn neither_a_variable_nor_a_dropped_namesake_shortens_the_policy_of_a_copy() {
+    let scenario = Scenario::inbox_with(&["--retention=90d", "--ahead=1"]).await;
+    let short = ["init", "--inbox=mail", "--retention=2d", "--ahead=1"];
+    scenario.ok(&short).await;
+    scenario.app.execute("drop table mail").await;
+    let dump = scenario.app.schema(&["--table=inbox"]).await;
+
+    for copy in ["mail", "orders"] {
+        let dump = dump.replace("public.inbox", &format!("public.{copy}"));
+        let dump = dump.replace("inbox_pkey", &format!("{copy}_pkey"));
+        scenario.app.psql(&dump).await.unwrap();
+        let adopt = scenario.inboxd(&["adopt", "--yes", "--inbox", copy]);
+        adopt.env("INBOXD_RETENTION", "7d").run().await;
+        assert_eq!(policy_of(&scenario, copy).await["retention"], "90days");
+    }
+}

@@ -88,3 +88,20 @@ async fn a_new_parent_keeps_the_messages_the_holds_the_roles_and_the_condition()
     assert_eq!(scenario.problems().await, [""; 0]);
     scenario.ok(&["release", "2027-03-01"]).await;
 }
+
+#[tokio::test]
+async fn a_new_parent_ends_no_hold_of_the_inbox_that_it_replaces() {
+    let scenario = with_expired_day(GUARDED).await;
+    scenario.ok(&["hold", "2027-03-01"]).await;
+    let create = create_like(GUARDED, "events", "including all");
+    scenario.app.execute(&create).await;
+    move_days(&scenario, "03_0[2-9]$", "inbox", "events").await;
+    let refused = scenario.inboxd(&["adopt", "--yes", "--inbox=events"]);
+    refused.run().await.fails(1, "has a retention hold");
+
+    move_days(&scenario, FIRST_PARTITION, "inbox", "events").await;
+    adopt(&scenario, "events").await;
+    scenario.live_days(2).await;
+    assert!(scenario.is_attached(FIRST_PARTITION).await);
+    assert_eq!(scenario.problems().await, [""; 0]);
+}

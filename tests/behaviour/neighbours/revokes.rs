@@ -125,3 +125,17 @@ async fn the_grants_of_a_dba_are_spared() {
     let usage = "select has_schema_privilege('monitor', 'inboxd_partitions', 'usage')";
     assert!(scenario.admin.value::<bool>(usage).await);
 }
+
+#[tokio::test]
+async fn an_archive_does_not_count_as_another_inbox_of_the_reader() {
+    let scenario = with_reader(&["--retention=1d"]).await;
+    scenario.live_days(2).await;
+    let archive = format!(
+        "create table archive (like inbox) partition by range (inbox_day);
+         alter table inbox detach partition {FIRST_PARTITION};
+         alter table archive attach partition {FIRST_PARTITION} default"
+    );
+    change(&scenario, &archive).await;
+    change(&scenario, "revoke select on inbox from analyst").await;
+    assert!(!may_read(&scenario, "analyst", HISTORY).await);
+}

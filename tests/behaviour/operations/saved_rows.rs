@@ -358,3 +358,37 @@ async fn a_hold_adds_no_table_to_a_publication_during_a_pause() {
     scenario.app.execute(&delete(1)).await;
     assert_eq!(saved_in(&scenario.app, "inbox_held_20270302").await, [1]);
 }
+
+#[tokio::test]
+async fn neither_an_undo_nor_the_end_of_a_dropped_inbox_takes_the_rows_of_a_hold() {
+    let scenario = second_day(GUARDED).await;
+    scenario.ok(HOLD).await;
+    assert_eq!(scenario.deliver(1).await, Ok(0));
+
+    let drop = format!("drop table {FIRST_PARTITION}");
+    scenario.app.execute(&drop).await;
+    let undo = scenario.inboxd(&["adopt", "--undo", "--inbox=inbox"]);
+    undo.run().await.fails(1, "has a retention hold");
+
+    scenario.app.execute("drop table inbox").await;
+    scenario.ok(&["unmanage", "--inbox=inbox"]).await;
+    assert_eq!(saved(&scenario).await, [1]);
+}
+
+#[tokio::test]
+async fn the_release_of_a_day_that_is_in_an_archive_leaves_nothing() {
+    let scenario = second_day(GUARDED).await;
+    scenario.ok(HOLD).await;
+    scenario.live_days(2).await;
+    let archive = format!(
+        "create table archive (like inbox) partition by range (inbox_day);
+         alter table inbox detach partition {FIRST_PARTITION};
+         alter table archive attach partition {FIRST_PARTITION} default"
+    );
+    scenario.app.execute(&archive).await;
+
+    scenario.ok(RELEASE).await;
+    assert_eq!(objects_of_holds(&scenario).await, [""; 0]);
+    assert_eq!(attempt(&scenario.app, "table archive").await, Ok(3));
+    assert_eq!(scenario.problems().await, [""; 0]);
+}

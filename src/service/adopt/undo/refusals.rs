@@ -258,9 +258,7 @@ fn check_partition_can_be_dropped(partition: &Partition, inboxd: &Command) -> Op
         Finding::change(format!("the partition {} {cause}", partition.name), remedy)
     };
     match partition.stage {
-        Stage::Gone => None,
-        // In any other stage, a hold stops the undo, and a partition that inboxd is removing does
-        // not.
+        // In any stage, a hold stops the undo, and a partition that inboxd is removing does not.
         _ if partition.is_held() => Some(finding(
             "has a retention hold",
             &format!("Release the hold with {}", inboxd.release(&partition.name)),
@@ -278,7 +276,7 @@ fn check_partition_can_be_dropped(partition: &Partition, inboxd: &Command) -> Op
              expired. If that is acceptable, give it that comment. Otherwise, if you accept that \
              its messages can be processed twice, detach it",
         )),
-        Stage::Attached => None,
+        Stage::Attached | Stage::Gone => None,
     }
 }
 

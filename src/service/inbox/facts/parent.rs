@@ -116,12 +116,13 @@ impl Parent {
         self.guard_relations().filter(|relation| {
             // A run drops old filters, so a matching name is not enough.
             let is_ours = relation.is_marked() && relation.owner == self.owner.name;
-            let has_saved_rows = self
+            let is_saved_rows_table = self
                 .objects
                 .as_ref()
                 .is_some_and(|it| it.names.day_of_saved_rows(&relation.name).is_some());
             // The guard's other relations are its sequence and the parent of the filter tables.
-            let is_filter = !relation.is_sequence() && !relation.is_partitioned && !has_saved_rows;
+            let is_filter =
+                !relation.is_sequence() && !relation.is_partitioned && !is_saved_rows_table;
             is_ours && is_filter
         })
     }

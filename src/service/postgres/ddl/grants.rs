@@ -2,6 +2,8 @@
 
 use std::collections::BTreeSet;
 
+use uuid::Uuid;
+
 use crate::service::{
     inbox::{Identifier, Parent, QualifiedName, Relation},
     postgres::{Sql, sql, sql_file},
@@ -66,13 +68,13 @@ pub(crate) fn close_schemas_sql(inbox: &Parent, roles: &BTreeSet<&Identifier>) -
 }
 
 /// Takes the control schema away from former readers of this inbox that read no other inbox.
-pub(crate) fn close_control_schema_sql(inbox: &Parent, roles: &BTreeSet<&Identifier>) -> Vec<Sql> {
+pub(crate) fn close_control_schema_sql(inbox: Uuid, roles: &BTreeSet<&Identifier>) -> Vec<Sql> {
     let close = |role: &&Identifier| {
         sql!(
             sql_file!("privileges/close_control_schema"),
             role,
             role_name = role.as_literal(),
-            inbox = inbox.oid,
+            inbox,
         )
     };
     roles.iter().map(close).collect()

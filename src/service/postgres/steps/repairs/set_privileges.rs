@@ -29,7 +29,7 @@ pub(crate) async fn apply(session: &mut Session, inbox: &Inbox) -> Result<()> {
     // This comes first, because only the grants on the partitions show who was a reader.
     let mut store = Store::open(session).await?;
     if store.owner().is_some() && !former_readers.is_empty() {
-        let close = grants::close_control_schema_sql(parent, &former_readers);
+        let close = grants::close_control_schema_sql(inbox.stored.id, &former_readers);
         store.write(close).await?;
     }
 
