@@ -18,7 +18,7 @@ with recursive typed as (
   from tables join pg_catalog.pg_inherits as i on i.inhparent = tables.oid
 ), indexes as (
   -- Each of these can make `on conflict do nothing` skip a row, even while it is invalid.
-  select i.indrelid,
+  select i.indexrelid, i.indrelid,
     array(
       select a.attname from pg_catalog.pg_attribute as a
       where a.attrelid = i.indrelid and a.attnum = any (i.indkey[0:i.indnkeyatts - 1])
@@ -55,12 +55,14 @@ select c.attname::text as name,
     where p.partrelid = c.attrelid and p.partstrat = 'r' and p.partattrs[0] = c.attnum)
     as is_range_key,
   array(select keys.columns::text from keys where c.attname = any (keys.columns)) as keys,
-  -- These three describe the table, so they are the same in every row.
+  -- The next five describe the table, so they are the same in every row.
   array(
     -- An index that somebody has added to a few partitions must not replace the message key.
     select keys.columns::text from keys
     order by partitions_without, cardinality(keys.columns), keys.columns)
     as ranked_keys,
+  array(select partitions_without from keys order by 1) as partitions_without_keys,
+  array(select indexrelid from indexes order by 1) as index_oids,
   exists (
     select from indexes as i
     where not i.is_plain or not exists (select from keys where keys.columns = i.columns))

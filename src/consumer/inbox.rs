@@ -12,8 +12,9 @@ mod table;
 
 use std::{
     collections::HashMap,
+    iter::zip,
     slice,
-    sync::{Arc, Mutex, Once},
+    sync::{Arc, Mutex},
     time::{Duration, Instant},
 };
 
@@ -24,7 +25,7 @@ use sqlx::{Connection, Executor, PgConnection, PgPool};
 pub(super) use self::for_broker::{NameColumn, ServerLimits};
 use self::{
     replay::ReplayLookup,
-    table::{Table, Target},
+    table::{Indexes, Table, Target},
 };
 use super::{
     backoff::Backoff,
@@ -72,8 +73,9 @@ pub enum Isolation {
 /// is cheap to clone.
 ///
 /// Any table with a unique key can be an inbox. The library reads the table's keys and column types
-/// from the database when the inbox is first used. **Restart the application after a migration that
-/// adds or changes a unique index,** or it can mistake a new message for a duplicate.
+/// from the database when the inbox is first used, and again if an insert is skipped after its
+/// unique indexes have changed. A new message that conflicts on another index fails. If the library
+/// could not tell such a message from a duplicate, every claim fails with [`ErrorKind::Blocked`].
 ///
 /// # Examples
 /// For a table that was created by `inboxd init`, you need only the table's name. For any other
@@ -102,8 +104,6 @@ pub struct Inbox {
     cached_table: Arc<Mutex<Option<Arc<Table>>>>,
     /// Warnings are limited for each kind of error, so that a frequent kind does not hide others.
     split_warnings: Arc<Mutex<HashMap<ErrorKind, SplitWarnings>>>,
-    /// The warning that the role cannot confirm a duplicate. It outlasts `cached_table`.
-    unconfirmed_warning: Arc<Once>,
     replay_lookup: Option<Arc<ReplayLookup>>,
 }
 
@@ -142,7 +142,6 @@ impl Inbox {
             retention: None,
             cached_table: Arc::default(),
             split_warnings: Arc::default(),
-            unconfirmed_warning: Arc::new(Once::new()),
             replay_lookup: None,
         })
     }
@@ -456,18 +455,13 @@ impl Inbox {
             None => self.read_table(transaction).await?,
         };
 
-        let insert = table.insert(
-            &self.target,
-            transaction,
-            messages,
-            &self.unconfirmed_warning,
-        );
-        let error = match insert.await {
+        let error = match self.insert(&table, transaction, messages).await {
             Ok(claims) => return Ok(claims),
             Err(error) => error.explain_missing_inbox(),
         };
         // Discard the cached columns and keys, because a migration may have changed the table.
         if let ErrorKind::Blocked
+        | ErrorKind::Database
         | ErrorKind::Misconfigured
         | ErrorKind::NoPartition
         | ErrorKind::Rejected = error.kind
@@ -475,6 +469,34 @@ impl Inbox {
             *lock(&self.cached_table) = None;
         }
         Err(self.refine_claim_error(error, &table, messages))
+    }
+
+    /// Inserts the messages, and makes sure that those which the insert has skipped are duplicates.
+    async fn insert(
+        &self,
+        table: &Arc<Table>,
+        transaction: &mut PgConnection,
+        messages: &[Message],
+    ) -> Result<Vec<Claim>, Error> {
+        let claims = table.insert(&self.target, transaction, messages).await?;
+        let skipped: Vec<&Message> = zip(messages, &claims)
+            .filter_map(|(message, claim)| (*claim == Claim::Duplicate).then_some(message))
+            .collect();
+        if skipped.is_empty() {
+            return Ok(claims);
+        }
+
+        // The insert's locks now keep the index on which it has conflicted from being dropped.
+        let indexes = Indexes::read(&self.target, transaction).await?;
+        let table = if table.has_same(&indexes) {
+            Arc::clone(table)
+        } else {
+            self.read_table(transaction).await?
+        };
+        table
+            .confirm_duplicates(&self.target, transaction, &skipped, &indexes)
+            .await?;
+        Ok(claims)
     }
 
     /// The statements that start each transaction that the library begins.

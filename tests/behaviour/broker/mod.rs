@@ -3,6 +3,7 @@
 mod acknowledgements;
 mod batches;
 mod health;
+mod indexes;
 mod names;
 mod pause;
 mod rules;

@@ -3,10 +3,7 @@
 use sqlx::AssertSqlSafe;
 
 use super::*;
-use crate::support::{
-    broker::{capture_log, logged},
-    scenario::{Scenario, attempt, message_id},
-};
+use crate::support::scenario::{Scenario, attempt, message_id};
 
 /// A shape of `tables.json`.
 #[derive(serde::Deserialize)]
@@ -288,7 +285,7 @@ async fn a_clash_on_a_stricter_index_of_the_id_is_no_duplicate() {
 }
 
 #[tokio::test]
-async fn a_role_that_cannot_tell_a_clash_from_a_duplicate_is_warned_once() {
+async fn a_role_that_cannot_tell_a_clash_from_a_duplicate_is_refused() {
     let scenario = Scenario::empty().await;
     let table = "drop table if exists inbox;
         create table inbox (message_id text primary key, t text)";
@@ -296,21 +293,24 @@ async fn a_role_that_cannot_tell_a_clash_from_a_duplicate_is_warned_once() {
     let no_select = "revoke select on inbox from current_user";
     let policy = "alter table inbox enable row level security, force row level security;
         create policy all_rows on inbox using (true)";
-    for (index, restriction, warnings) in [
-        (index, no_select, 1),
-        (index, policy, 1),
-        (index, "", 0),
-        ("", no_select, 0),
+    for (index, restriction, is_refused) in [
+        (index, no_select, true),
+        (index, policy, true),
+        (index, "", false),
+        ("", no_select, false),
     ] {
         let setup = format!("{table}; {index}; {restriction}");
         scenario.app.execute(&setup).await;
-        let (log, _capture) = capture_log();
         let inbox = Inbox::new("inbox").unwrap();
         for expected in [true, false] {
-            let new = claim(&inbox, &scenario.app, &[message("a")]).await.unwrap();
-            assert_eq!(new, [expected], "{setup}");
+            let result = claim(&inbox, &scenario.app, &[message("a")]).await;
+            if is_refused {
+                let error = result.expect_err(&setup);
+                assert!(error.to_string().contains("grant SELECT"), "{error}");
+            } else {
+                assert_eq!(result.unwrap(), [expected], "{setup}");
+            }
         }
-        assert_eq!(logged(&log, "would be skipped").len(), warnings, "{setup}");
     }
 }
 
@@ -327,7 +327,7 @@ async fn a_partial_index_or_one_on_an_expression_is_never_the_message_key() {
 }
 
 #[tokio::test]
-async fn a_duplicate_costs_no_second_statement_if_the_key_is_the_only_unique_index() {
+async fn a_duplicate_is_not_looked_up_if_the_key_is_the_only_unique_index() {
     let database = database().await;
     let inbox = create_tables(&database).await;
     let index = "create index on inbox (lower(topic)) where topic <> ''";

@@ -1,9 +1,6 @@
 //! The statements that insert messages into an inbox table, one at a time or as a batch.
 
-use std::{
-    collections::{HashMap, hash_map::Entry},
-    iter::zip,
-};
+use std::collections::{HashMap, hash_map::Entry};
 
 use sqlx::{AssertSqlSafe, PgConnection, Postgres, Row, postgres::PgArguments, query::Query};
 
@@ -32,11 +29,10 @@ pub(super) struct Insert<'a> {
     pub(super) key_length: usize,
     /// Whether the table has another unique key, which can refuse the row of a new message.
     pub(super) has_other_key: bool,
-    pub(super) has_citus: bool,
 }
 
 impl Insert<'_> {
-    /// Inserts the messages, and returns for each whether it is new or a duplicate.
+    /// Inserts the messages, and returns for each whether it is new or was skipped.
     pub(super) async fn execute(
         &self,
         connection: &mut PgConnection,
@@ -47,32 +43,18 @@ impl Insert<'_> {
             .key_columns()
             .iter()
             .all(|column| column.is_returned_as_sent());
-        let claims = if can_batch && messages.len() > 1 {
-            self.insert_together(connection, messages).await?
-        } else {
-            let mut claims = Vec::with_capacity(messages.len());
-            for message in messages {
-                claims.push(self.insert_one(connection, message).await?);
-            }
-            claims
-        };
+        if can_batch && messages.len() > 1 {
+            return self.insert_together(connection, messages).await;
+        }
 
-        if self.has_other_key && self.can_confirm() {
-            let duplicates: Vec<Values> = zip(messages, &claims)
-                .filter(|(_, claim)| **claim == Claim::Duplicate)
-                .map(|(message, _)| self.encode_key(message))
-                .collect::<Result<_, _>>()?;
-            // Citus cannot run the query for several keys on a distributed table.
-            let keys_per_query = if self.has_citus { 1 } else { usize::MAX };
-            for keys in duplicates.chunks(keys_per_query) {
-                self.confirm_duplicates(connection, keys).await?;
-            }
+        let mut claims = Vec::with_capacity(messages.len());
+        for message in messages {
+            claims.push(self.insert_one(connection, message).await?);
         }
         Ok(claims)
     }
 
-    /// Confirming a duplicate reads the key, so a role without `select` has to trust the insert.
-    pub(super) fn can_confirm(&self) -> bool {
+    pub(super) fn may_read_key(&self) -> bool {
         self.key_columns().iter().all(|column| column.may_select)
     }
 
@@ -145,51 +127,6 @@ impl Insert<'_> {
         Ok(claims)
     }
 
-    /// Checks with one query that the keys of skipped messages are really stored. `on conflict do
-    /// nothing` also skips a new message that violates another unique key, which would be lost.
-    async fn confirm_duplicates(
-        &self,
-        connection: &mut PgConnection,
-        keys: &[Values],
-    ) -> Result<(), Error> {
-        let query = if let [key] = keys {
-            let query = self.build_query(self.find_key_sql());
-            key.iter().fold(query, Query::bind)
-        } else {
-            let query = self.build_query(self.find_keys_sql());
-            self.key_arrays(keys).into_iter().fold(query, Query::bind)
-        };
-
-        let found = query.fetch_all(connection).await;
-        if found.map_err(Error::from_own_statement)?.len() < keys.len() {
-            let reason = "the message is not a duplicate, but its row could not be inserted \
-                because it violates another unique key or an exclusion constraint of the inbox";
-            return Err(Error::new(ErrorKind::Database, reason));
-        }
-        Ok(())
-    }
-
-    fn find_key_sql(&self) -> String {
-        format!(
-            "select 1 from {} where ({}) = ({}) limit 1",
-            self.target.name.quoted(),
-            column_list_sql(self.key_columns()),
-            parameter_list_sql(self.key_columns()),
-        )
-    }
-
-    /// Builds a query that returns a row for each key that is stored. Its subquery probes an index
-    /// for each key, whereas `exists` could become a join that reads the whole inbox.
-    fn find_keys_sql(&self) -> String {
-        let table = self.target.name.quoted();
-        let key = self.key_columns();
-        let (batch, columns, values) = (batch_sql(key), column_list_sql(key), cast_values_sql(key));
-        format!(
-            "select 1 from {batch} \
-             where (select true from {table} as stored where ({columns}) = ({values}) limit 1)"
-        )
-    }
-
     fn single_insert_sql(&self) -> String {
         format!(
             "insert into {} ({}) values ({}) on conflict do nothing",
@@ -213,7 +150,7 @@ impl Insert<'_> {
         )
     }
 
-    fn build_query(&self, statement: String) -> Query<'static, Postgres, PgArguments> {
+    pub(super) fn build_query(&self, statement: String) -> Query<'static, Postgres, PgArguments> {
         sqlx::query(AssertSqlSafe(statement)).persistent(self.target.uses_prepared_statements)
     }
 
@@ -282,7 +219,7 @@ pub(super) fn column_list_sql(columns: &[&Column]) -> String {
 }
 
 /// Builds numbered placeholders cast to the columns' types, such as `$1::uuid, $2::text`.
-fn parameter_list_sql(columns: &[&Column]) -> String {
+pub(super) fn parameter_list_sql(columns: &[&Column]) -> String {
     join_columns(columns, |number, column| {
         format!("${number}::{}", column.type_name)
     })

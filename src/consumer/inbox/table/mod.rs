@@ -4,18 +4,23 @@
 #[cfg(feature = "broker")]
 mod check;
 mod column;
+mod confirm;
 mod insert;
 mod lookup;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    sync::Once,
+    iter::zip,
 };
 
-use sqlx::{PgConnection, Row};
+use sqlx::{
+    PgConnection, Row,
+    postgres::{PgRow, types::Oid},
+};
 
 use self::{column::Column, insert::Insert};
 pub(super) use self::{
+    confirm::Indexes,
     insert::Target,
     lookup::{Days, Lookup, Search},
 };
@@ -25,12 +30,13 @@ const COLUMNS: &str = include_str!("../../../../sql/consumer/columns.sql");
 const TOPIC: &str = "topic";
 
 /// The columns and unique keys of an inbox table.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(super) struct Table {
     columns: BTreeMap<String, Column>,
-    /// The column names of each unique key. Those that the most partitions have come first, and
-    /// among them the shortest.
-    keys: Vec<Vec<String>>,
+    /// The keys that the most partitions have come first, and among them the shortest.
+    keys: Vec<Key>,
+    /// The unique indexes and exclusion constraints of the table and its partitions.
+    index_oids: Vec<Oid>,
     /// Whether a row can conflict on an index that cannot be the message key, such as a partial
     /// index, one on an expression or with another collation, or an exclusion constraint.
     has_other_index: bool,
@@ -38,46 +44,56 @@ pub(super) struct Table {
     has_citus: bool,
 }
 
+#[derive(Debug)]
+struct Key {
+    columns: Vec<String>,
+    partitions_without: i64,
+}
+
 impl Table {
-    /// Reads the columns from the catalog, and groups their names by unique key.
     pub(super) async fn read(
         target: &Target,
         connection: &mut PgConnection,
     ) -> Result<Self, Error> {
-        let rows = sqlx::query(COLUMNS)
+        sqlx::query(COLUMNS)
             .bind(target.name.quoted())
             .persistent(target.uses_prepared_statements)
             .fetch_all(connection)
             .await
-            .map_err(Error::from_own_statement)?;
+            .and_then(|rows| Self::from_rows(&rows))
+            .map_err(Error::from_own_statement)
+    }
 
+    /// Reads the rows of `sql/consumer/columns.sql`, and groups the columns' names by unique key.
+    fn from_rows(rows: &[PgRow]) -> sqlx::Result<Self> {
+        let Some(first) = rows.first() else {
+            return Ok(Self::default());
+        };
         let mut columns = BTreeMap::new();
         let mut keys: BTreeMap<String, Vec<String>> = BTreeMap::new();
-        for row in &rows {
-            let column = Column::from_row(row).map_err(Error::from_own_statement)?;
+        for row in rows {
+            let column = Column::from_row(row)?;
             for key in &column.keys {
                 let names = keys.entry(key.clone()).or_default();
                 names.push(column.name.clone());
             }
             columns.insert(column.name.clone(), column);
         }
-        let flag = |name: &str| {
-            rows.first()
-                .map_or(Ok(false), |row| row.try_get(name))
-                .map_err(Error::from_own_statement)
-        };
-        let ranked_keys: Vec<String> = rows
-            .first()
-            .map_or(Ok(Vec::new()), |row| row.try_get("ranked_keys"))
-            .map_err(Error::from_own_statement)?;
+
+        let ranked_keys: Vec<String> = first.try_get("ranked_keys")?;
+        let counts: Vec<i64> = first.try_get("partitions_without_keys")?;
+        let keys = zip(ranked_keys, counts).filter_map(|(key, partitions_without)| {
+            Some(Key {
+                columns: keys.remove(&key)?,
+                partitions_without,
+            })
+        });
         Ok(Self {
             columns,
-            keys: ranked_keys
-                .iter()
-                .filter_map(|key| keys.remove(key))
-                .collect(),
-            has_other_index: flag("has_other_index")?,
-            has_citus: flag("has_citus")?,
+            keys: keys.collect(),
+            index_oids: first.try_get("index_oids")?,
+            has_other_index: first.try_get("has_other_index")?,
+            has_citus: first.try_get("has_citus")?,
         })
     }
 
@@ -87,21 +103,17 @@ impl Table {
         id.is_some_and(|id| id.is_range_key && id.type_name == "uuid")
     }
 
-    /// Inserts messages into the inbox, and returns for each whether it is new or a duplicate.
+    /// Inserts messages into the inbox, and returns for each whether it is new or was skipped.
     pub(super) async fn insert(
         &self,
         target: &Target,
         connection: &mut PgConnection,
         messages: &[Message],
-        unconfirmed_warning: &Once,
     ) -> Result<Vec<Claim>, Error> {
         let mut claims = Vec::with_capacity(messages.len());
         // A statement has one list of columns, so only neighbours with the same columns share one.
         for group in messages.chunk_by(have_same_columns) {
             let insert = self.plan_for(target, &group[0])?;
-            if insert.has_other_key && !insert.can_confirm() {
-                unconfirmed_warning.call_once(|| warn_of_unconfirmed_duplicates(target));
-            }
             claims.extend(insert.execute(connection, group).await?);
         }
         Ok(claims)
@@ -137,20 +149,35 @@ impl Table {
         for name in in_key.into_iter().chain(others) {
             columns.push(self.insertable_column(target, name)?);
         }
-        Ok(Insert {
+        let insert = Insert {
             target,
             columns,
             key_length: key.len(),
             has_other_key: self.has_other_key(key),
-            has_citus: self.has_citus,
-        })
+        };
+        if insert.has_other_key && !insert.may_read_key() {
+            let reason = format!(
+                "a duplicate cannot be told from a conflict on another unique index of {}, \
+                 because the consumer's role cannot read the message key; grant SELECT on ({}) to \
+                 the role and exempt it from row-level security, or drop the other index",
+                target.name,
+                key.join(", ")
+            );
+            return Err(Error::new(ErrorKind::Blocked, reason));
+        }
+        Ok(insert)
     }
 
-    /// Returns the first unique key that has the id, and whose columns are all in `names`.
+    /// Returns the first unique key that has the id, and whose columns are all in `names`. Fails
+    /// if as many partitions have a second such key, because either could be the message key.
     fn choose_key(&self, target: &Target, names: &BTreeSet<&str>) -> Result<&[String], Error> {
         let table = &target.name;
         let id = &target.id_column;
-        let keys_with_id: Vec<_> = self.keys.iter().filter(|key| key.contains(id)).collect();
+        let keys_with_id: Vec<_> = self
+            .keys
+            .iter()
+            .filter(|key| key.columns.contains(id))
+            .collect();
         let Some(example_key) = keys_with_id.first() else {
             return Err(Error::misconfigured(format!(
                 "the table {table} has no unique key that includes the column {id:?}; add such a \
@@ -158,15 +185,25 @@ impl Table {
             )));
         };
 
-        let usable = keys_with_id
+        let mut usable = keys_with_id
             .iter()
-            .find(|key| key.iter().all(|name| names.contains(name.as_str())));
-        match usable {
-            Some(key) => Ok(key),
-            None => Err(Error::misconfigured(format!(
+            .filter(|key| key.columns.iter().all(|name| names.contains(name.as_str())));
+        match (usable.next(), usable.next()) {
+            (Some(key), Some(other)) if key.partitions_without == other.partitions_without => {
+                let reason = format!(
+                    "the table {table} has the unique keys ({}) and ({}), and either could be the \
+                     message key; drop the index of the one that is not",
+                    key.columns.join(", "),
+                    other.columns.join(", ")
+                );
+                // A migration that replaces the key has both for a while, so the consumer waits.
+                Err(Error::new(ErrorKind::Blocked, reason))
+            }
+            (Some(key), _) => Ok(&key.columns),
+            (None, _) => Err(Error::misconfigured(format!(
                 "the message does not set every column of the unique key of {table}, which is \
                  ({}); set the missing columns with Message::with or Consumer::with_column",
-                example_key.join(", ")
+                example_key.columns.join(", ")
             ))),
         }
     }
@@ -178,7 +215,7 @@ impl Table {
             || self
                 .keys
                 .iter()
-                .any(|other| key.iter().any(|name| !other.contains(name)))
+                .any(|other| key.iter().any(|name| !other.columns.contains(name)))
     }
 
     /// Fails if `names` lacks a column that every insert must set.
@@ -211,15 +248,6 @@ impl Table {
         }
         Ok(column)
     }
-}
-
-fn warn_of_unconfirmed_duplicates(target: &Target) {
-    tracing::warn!(
-        inbox = %target.name,
-        "a new message that conflicts on another unique index of the inbox would be skipped as a \
-         duplicate, because the consumer cannot read the message key; to get an error instead, use \
-         a role that has SELECT on the key and is not subject to row-level security"
-    );
 }
 
 fn have_same_columns(a: &Message, b: &Message) -> bool {
