@@ -3,7 +3,7 @@
 
 use std::io;
 
-use sqlx::postgres::PgDatabaseError;
+use sqlx::postgres::{PgDatabaseError, PgSeverity};
 
 use super::{
     causes::{AnyError, chain, find, server_error},
@@ -16,12 +16,18 @@ use super::{
 /// The function of the server that reports the error of a PL/pgSQL `raise`.
 const RAISE_ROUTINE: &str = "exec_stmt_raise";
 
+/// The text that `transaction/mark.rs` fails to cast. The server quotes it in every language.
+const REFUSED_COMMIT: &str = "a handler must not send COMMIT";
+
 /// The part of a transaction in which an error occurred.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Stage {
     Begin,
     Claim,
     Handler,
+    /// The check of the mark between two handlers.
+    #[cfg(feature = "broker")]
+    AfterHandler,
     Commit,
 }
 
@@ -39,6 +45,9 @@ pub(super) fn kind_of(stage: Stage, error: &AnyError) -> ErrorKind {
         Stage::Begin => kind_at_begin(error),
         Stage::Claim => kind_in_own_statement(stage, error),
         Stage::Handler => kind_in_handler(error),
+        // The error can also be that of a statement which the handler has abandoned.
+        #[cfg(feature = "broker")]
+        Stage::AfterHandler => kind_in_own_statement(Stage::Handler, error),
         Stage::Commit => kind_at_commit(error),
     }
 }
@@ -51,6 +60,11 @@ pub(super) fn may_be_stale_statement(error: &AnyError) -> bool {
 /// Whether the server has cancelled the statement, as it does after `statement_timeout`.
 pub(super) fn is_statement_timeout(error: &AnyError) -> bool {
     server_error(error).is_some_and(|error| error.code() == sqlstate::QUERY_CANCELED)
+}
+
+/// Whether the server has ended only a statement with this error, and not its session.
+pub(super) fn is_session_alive(error: &AnyError) -> bool {
+    server_error(error).is_some_and(|error| error.severity() == PgSeverity::Error)
 }
 
 /// Whether the statement itself names a table or schema that does not exist. An error from inside a
@@ -114,8 +128,13 @@ fn kind_in_handler(error: &AnyError) -> ErrorKind {
         Some(Request::RetryAfter(..)) => ErrorKind::Postponed,
         _ if overrides_request => kind_of_cause,
         Some(Request::Reject(_)) => ErrorKind::Rejected,
+        _ if server_error(error).is_some_and(is_refused_commit) => ErrorKind::RolledBack,
         Some(Request::Retry(_)) | None => ErrorKind::Handler,
     }
+}
+
+fn is_refused_commit(error: &PgDatabaseError) -> bool {
+    error.code().starts_with(class::DATA_EXCEPTION) && error.message().contains(REFUSED_COMMIT)
 }
 
 /// Classifies a failed commit. Its outcome is known only if the server has answered, and was not
@@ -167,6 +186,10 @@ fn kind_by_sqlstate(stage: Stage, error: &PgDatabaseError) -> ErrorKind {
         sqlstate::LOCK_NOT_AVAILABLE => ErrorKind::Locked,
         sqlstate::SERIALIZATION_FAILURE | sqlstate::DEADLOCK_DETECTED => ErrorKind::Conflict,
         sqlstate::NO_ACTIVE_SQL_TRANSACTION | sqlstate::IN_FAILED_SQL_TRANSACTION => {
+            ErrorKind::RolledBack
+        }
+        // The library's mark, or a savepoint to which sqlx rolls back, is gone.
+        sqlstate::INVALID_CURSOR_NAME | sqlstate::INVALID_SAVEPOINT_SPECIFICATION if !is_ours => {
             ErrorKind::RolledBack
         }
         sqlstate::INVALID_PASSWORD => ErrorKind::Misconfigured,

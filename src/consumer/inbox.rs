@@ -380,6 +380,12 @@ impl Inbox {
     /// [`commit`](super::commit()). It can also be one that a framework has begun on this
     /// connection.
     ///
+    /// **The library cannot protect a transaction that you own.** If your code commits or rolls
+    /// back between the claim and the end of the work, the message can be lost or processed twice.
+    /// In sqlx 0.9.1, a nested `begin` that fails or is cancelled also rolls the transaction back,
+    /// and a savepoint's `commit` that is cancelled can undo earlier work. Give the transaction up
+    /// in those cases, or use [`Inbox::process`].
+    ///
     /// Set `lock_timeout` in the transaction. Otherwise, this call waits indefinitely while another
     /// transaction is processing the same message.
     ///
@@ -530,7 +536,11 @@ impl Inbox {
             // Give the connection back, or it could not be lent to the handler.
             drop(transaction);
 
-            let value = handle(lease.share(), indexes_of_new(&claims)).await?;
+            let new = indexes_of_new(&claims);
+            if !new.is_empty() {
+                lease.prepare_for_handlers().await?;
+            }
+            let value = handle(lease.share(), new).await?;
             lease.commit().await?;
             Ok((claims, value))
         };
@@ -618,7 +628,7 @@ impl Inbox {
         let mut attempt = 1;
         loop {
             let settings = self.transaction_settings_sql(self.lock_timeout);
-            let mut lease = Lease::begin(pool, settings).await?;
+            let mut lease = Lease::begin(pool, &settings).await?;
             let handler = handler.clone();
             let handle = |connection: SharedConnection, new: Vec<usize>| async move {
                 if new.is_empty() {

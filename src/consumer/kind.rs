@@ -19,8 +19,8 @@ pub enum ErrorKind {
     /// own constraints was violated.
     Database,
     /// The library could not commit the transaction. The handler ignored an SQL error, ended the
-    /// transaction itself, or kept its [`HandlerTransaction`](super::HandlerTransaction) after it
-    /// had returned.
+    /// transaction itself, cancelled the `begin` or `commit` of a savepoint, or kept its
+    /// [`HandlerTransaction`](super::HandlerTransaction) after it had returned.
     RolledBack,
     /// PostgreSQL ended the session because the handler took longer than
     /// `idle_in_transaction_session_timeout` or `transaction_timeout` allows.
@@ -94,8 +94,8 @@ impl ErrorKind {
             Self::Database => "the database refused the message",
             Self::RolledBack => {
                 "the transaction was rolled back instead of committed; a handler must return any \
-                 SQL error that occurs, must not end its transaction, and must not keep the \
-                 transaction after returning"
+                 SQL error that occurs, must not end its transaction or cancel the begin or commit \
+                 of a savepoint, and must not keep the transaction after returning"
             }
             Self::TimedOut => {
                 "the handler took longer than PostgreSQL allows; make the handler faster, or raise \

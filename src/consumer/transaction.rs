@@ -1,15 +1,16 @@
-//! Begins and commits transactions safely. sqlx alone can report a rollback as a commit, and keeps
-//! silent or read-only connections in its pool.
+//! Begins and commits transactions safely. The library commits only the transaction that it has
+//! begun, which it recognises by a [`mark`]. sqlx alone can report a rollback as a commit, and
+//! keeps silent or read-only connections in its pool.
 
-use std::{
-    ops::{Deref, DerefMut},
-    sync::Arc,
-    time::Duration,
-};
+mod handler;
+mod mark;
+mod nesting;
+
+use std::{sync::Arc, time::Duration};
 
 use sqlx::{
-    AssertSqlSafe, Connection, Executor, PgConnection, PgPool, Postgres, SqlSafeStr, Transaction,
-    postgres::PgTransactionManager,
+    AssertSqlSafe, Connection, Executor, PgConnection, PgPool, Postgres, Row, SqlSafeStr,
+    Transaction, postgres::PgTransactionManager,
 };
 use sqlx_core::transaction::TransactionManager;
 use tokio::{
@@ -17,6 +18,8 @@ use tokio::{
     time::timeout,
 };
 
+pub use self::handler::HandlerTransaction;
+pub(super) use self::handler::SharedConnection;
 use super::{
     causes::BoxError,
     classify::{self, Stage},
@@ -26,25 +29,14 @@ use super::{
     retry_rules::Blame,
 };
 
-/// A commit that fails unless it really commits. `select` fails in an aborted transaction, and
-/// `commit and chain` fails outside a transaction.
+/// A commit that fails outside a transaction. In an aborted one it does not, so a statement that
+/// does must precede it.
 ///
 /// sqlx does not see this COMMIT. It later rolls back the empty transaction that the chain began.
-const COMMIT: &str = "select; commit and chain";
+const COMMIT: &str = "commit and chain";
 
 /// A connection that does not answer ROLLBACK in this time is closed.
 const ROLLBACK_TIMEOUT: Duration = Duration::from_secs(5);
-
-/// The database transaction in which a handler does its work.
-///
-/// It dereferences to a `PgConnection`. Run a query with `query.execute(&mut *transaction)`, or
-/// pass `&mut transaction` to a function that takes a `&mut PgConnection`.
-///
-/// The library commits the transaction after the handler has returned `Ok`, and rolls it back in
-/// every other case. Work on any other connection is not part of this transaction, and can
-/// therefore happen twice.
-#[derive(Debug)]
-pub struct HandlerTransaction(OwnedMutexGuard<PooledConnection>);
 
 impl HandlerTransaction {
     /// Runs a handler in a new transaction, without recording a message in an inbox. If the handler
@@ -61,56 +53,12 @@ impl HandlerTransaction {
         F: Future<Output = Result<T, E>>,
         E: Into<BoxError>,
     {
-        let no_settings = String::new();
+        let no_settings = "";
         let mut lease = Lease::begin(pool, no_settings).await?;
+        lease.prepare_for_handlers().await?;
         let value = lease.share().run_handler(handler).await?;
         lease.commit().await?;
         Ok(value)
-    }
-}
-
-impl Deref for HandlerTransaction {
-    type Target = PgConnection;
-
-    fn deref(&self) -> &PgConnection {
-        &self.0
-    }
-}
-
-impl DerefMut for HandlerTransaction {
-    fn deref_mut(&mut self) -> &mut PgConnection {
-        &mut self.0
-    }
-}
-
-/// The connection of a [`Lease`], which is lent to one handler at a time.
-#[derive(Clone)]
-pub(super) struct SharedConnection(Arc<Mutex<PooledConnection>>);
-
-impl SharedConnection {
-    /// Lends the connection. Fails if an earlier handler has kept its transaction.
-    fn lend(self) -> Result<HandlerTransaction, Error> {
-        match self.0.try_lock_owned() {
-            Ok(connection) => Ok(HandlerTransaction(connection)),
-            Err(_) => Err(Error::new(
-                ErrorKind::RolledBack,
-                "a handler has returned, but its HandlerTransaction has not been dropped",
-            )),
-        }
-    }
-
-    /// Lends the connection to a handler, and classifies the handler's error.
-    pub(super) async fn run_handler<T, E, F>(
-        self,
-        handler: impl FnOnce(HandlerTransaction) -> F,
-    ) -> Result<T, Error>
-    where
-        F: Future<Output = Result<T, E>>,
-        E: Into<BoxError>,
-    {
-        handler(self.lend()?)
-            .await
-            .map_err(|error| Error::from_stage(Stage::Handler, error))
     }
 }
 
@@ -118,28 +66,67 @@ impl SharedConnection {
 /// the next transaction, so a busy consumer needs no round trip for BEGIN or for the pool.
 pub(super) struct Lease {
     connection: SharedConnection,
-    /// The statements that start each transaction.
-    settings: String,
+    /// The statements that start each later transaction. `None` if only the first one is used.
+    later_settings: Option<String>,
+    is_marked: bool,
+    /// Whether a commit may mark the next transaction. The mark takes a snapshot, and under any
+    /// level but READ COMMITTED the next message would have to use that.
+    marks_in_advance: bool,
     /// True if a statement may be running, so that a drop must wait for the rollback's answer.
     is_in_use: bool,
 }
 
 impl Lease {
-    /// Takes a connection from the pool and begins a transaction. The statements in `settings` run
-    /// at the start of this transaction and of each later one.
-    pub(super) async fn begin(pool: &PgPool, settings: String) -> Result<Self, Error> {
+    /// Takes a connection from the pool for one transaction, which starts with `settings`.
+    pub(super) async fn begin(pool: &PgPool, settings: &str) -> Result<Self, Error> {
         let mut connection = PooledConnection::acquire(pool)
             .await
             .map_err(|error| Error::from_stage(Stage::Begin, error).explain_pool_timeout())?;
-        let statement = AssertSqlSafe(format!("begin; {settings}")).into_sql_str();
+        let statement = AssertSqlSafe(format!("begin; {settings} {}", mark::SET)).into_sql_str();
         PgTransactionManager::begin(&mut connection, Some(statement))
             .await
             .map_err(|error| Error::from_stage(Stage::Begin, error))?;
         Ok(Self {
             connection: SharedConnection(Arc::new(Mutex::new(connection))),
-            settings,
+            later_settings: None,
+            is_marked: true,
+            marks_in_advance: false,
             is_in_use: false,
         })
+    }
+
+    /// Like [`Lease::begin`], but each commit starts another transaction with the same settings.
+    #[cfg(feature = "broker")]
+    pub(super) async fn begin_series(pool: &PgPool, settings: String) -> Result<Self, Error> {
+        let mut lease = Self::begin(pool, &settings).await?;
+        lease.later_settings = Some(settings);
+        Ok(lease)
+    }
+
+    /// Gives the transaction its mark and its spare level of [`nesting`], unless it has them.
+    pub(super) async fn prepare_for_handlers(&mut self) -> Result<(), Error> {
+        let mut connection = self.transaction()?;
+        let prepare = async {
+            if !self.is_marked {
+                connection.execute(mark::SET).await?;
+                self.is_marked = true;
+            }
+            if nesting::has_spare_level(&connection) {
+                return Ok(());
+            }
+
+            nesting::add_spare_level(&mut connection).await?;
+            // A series pays this round trip once, and so has no subtransaction. A single
+            // transaction would pay it for each message, and keeps the savepoint instead.
+            if self.later_settings.is_some() {
+                let sql = format!("{}; show transaction_isolation", nesting::RELEASE_SAVEPOINT);
+                for row in connection.fetch_all(AssertSqlSafe(sql)).await? {
+                    self.marks_in_advance = row.try_get::<&str, _>(0)? == "read committed";
+                }
+            }
+            Ok(())
+        };
+        prepare.await.map_err(Error::from_own_statement)
     }
 
     /// Returns a handle with which the connection can be lent to handlers. The lease then counts as
@@ -151,22 +138,33 @@ impl Lease {
 
     /// Borrows the connection for the library's own statements, and marks the lease as in use.
     /// Fails if a handler has kept its transaction.
-    pub(super) fn transaction(&mut self) -> Result<HandlerTransaction, Error> {
+    pub(super) fn transaction(&mut self) -> Result<OwnedMutexGuard<PooledConnection>, Error> {
         self.share().lend()
     }
 
-    /// Commits, and begins the next transaction with the same settings in the same round trip.
+    /// Checks the mark, commits, and prepares the next transaction, all in one round trip.
     pub(super) async fn commit(&mut self) -> Result<(), Error> {
-        let statement = format!("{COMMIT}; {}", self.settings);
+        // Without a mark, no handler has run.
+        let check = if self.is_marked {
+            mark::REMOVE
+        } else {
+            "select"
+        };
+        let next = self.later_settings.as_deref();
+        let next = next.unwrap_or(nesting::RESTORE_SAVEPOINT);
+        let next_mark = if self.marks_in_advance { mark::SET } else { "" };
+        let statement = format!("{check}; {COMMIT}; {next} {next_mark}");
+
         let mut transaction = self.transaction()?;
         send_commit(&mut transaction, statement).await?;
+        self.is_marked = self.marks_in_advance;
         self.is_in_use = false;
         Ok(())
     }
 
     /// Rolls back after an error. Returns that error, corrected if the connection was lost.
     pub(super) async fn abort(&mut self, mut error: Error) -> Error {
-        let Ok(HandlerTransaction(mut connection)) = self.transaction() else {
+        let Ok(mut connection) = self.transaction() else {
             // The handler still has the connection. Dropping the lease rolls back after it.
             return error;
         };
@@ -190,7 +188,10 @@ impl Drop for Lease {
         if !self.is_in_use
             && let Ok(mut connection) = self.connection.0.try_lock()
         {
-            queue_rollback(&mut connection);
+            if self.later_settings.is_some() && nesting::has_spare_level(&connection) {
+                nesting::send_savepoint(&mut connection);
+            }
+            nesting::queue_rollback(&mut connection);
             return;
         }
 
@@ -224,13 +225,6 @@ fn with_lost_connection(mut error: Error, rollback_error: sqlx::Error) -> Error 
     error
 }
 
-/// Makes sqlx send ROLLBACK before the next statement, for each savepoint and the transaction.
-fn queue_rollback(connection: &mut PgConnection) {
-    while connection.is_in_transaction() {
-        PgTransactionManager::start_rollback(connection);
-    }
-}
-
 /// Rolls back. If the server does not confirm that, it fails and the connection is closed on drop.
 async fn roll_back_or_close(connection: &mut PooledConnection) -> sqlx::Result<()> {
     let result = match timeout(ROLLBACK_TIMEOUT, roll_back(connection)).await {
@@ -243,14 +237,27 @@ async fn roll_back_or_close(connection: &mut PooledConnection) -> sqlx::Result<(
     result
 }
 
-/// Sends ROLLBACK, and waits for the server's answer.
+/// Ends whatever transaction the server has, and brings sqlx's count of levels back to zero.
 async fn roll_back(connection: &mut PgConnection) -> sqlx::Result<()> {
-    queue_rollback(connection);
-    // The ping sends the queued rollback, and waits for its answer.
-    match connection.ping().await {
-        // This error belongs to an abandoned statement. The answer to the rollback comes next.
-        Err(error) if classify::is_statement_timeout(&error) => connection.ping().await,
-        result => result,
+    finish_requests(connection).await?;
+    if nesting::has_spare_level(connection) {
+        let statement = format!("rollback; begin; {}", nesting::RESTORE_SAVEPOINT);
+        connection.execute(AssertSqlSafe(statement)).await?;
+    } else if !connection.is_in_transaction() {
+        connection.execute("rollback").await?;
+    }
+    nesting::queue_rollback(connection);
+    finish_requests(connection).await
+}
+
+/// Sends what sqlx has queued, and waits for all answers. Ignores the errors of those statements.
+async fn finish_requests(connection: &mut PgConnection) -> sqlx::Result<()> {
+    // Each ping stops at the next error, and only an earlier statement can cause one.
+    loop {
+        match connection.ping().await {
+            Err(error) if classify::is_session_alive(&error) => {}
+            result => return result,
+        }
     }
 }
 
@@ -259,6 +266,9 @@ async fn roll_back(connection: &mut PgConnection) -> sqlx::Result<()> {
 ///
 /// Use this function instead of sqlx's own `commit`. If a statement has failed and its error was
 /// ignored, PostgreSQL answers COMMIT with ROLLBACK, but sqlx still reports success.
+///
+/// This function cannot tell whether the transaction is still the one in which you have claimed the
+/// message. See [`Inbox::claim`](super::Inbox::claim).
 ///
 /// You cannot pass a savepoint, or a transaction that borrows its connection, because committing is
 /// the responsibility of the code that owns the connection. Such a call does not compile:
@@ -273,10 +283,10 @@ async fn roll_back(connection: &mut PgConnection) -> sqlx::Result<()> {
 /// ([`ErrorKind::CommitUnknown`]). In both cases, retry the message or exit, and do not acknowledge
 /// it. On Kafka, the commit of a later record would skip it.
 pub async fn commit(mut transaction: Transaction<'static, Postgres>) -> Result<(), Error> {
-    send_commit(&mut transaction, COMMIT.to_owned()).await
+    send_commit(&mut transaction, format!("select; {COMMIT}")).await
 }
 
-/// Runs a statement that begins with [`COMMIT`], and classifies its error as that of a commit.
+/// Runs a statement that contains [`COMMIT`], and classifies its error as that of a commit.
 async fn send_commit(connection: &mut PgConnection, statement: String) -> Result<(), Error> {
     match connection.execute(AssertSqlSafe(statement)).await {
         Ok(_) => Ok(()),

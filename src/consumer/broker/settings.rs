@@ -90,6 +90,6 @@ impl Settings {
         let acquire_timeout = self.pool.options().get_acquire_timeout();
         let limit = acquire_timeout.saturating_add(ANSWER_TIMEOUT);
         let settings_sql = self.inbox.settings_sql(&self.server_limits);
-        timeouts::await_database(limit, Lease::begin(&self.pool, settings_sql)).await
+        timeouts::await_database(limit, Lease::begin_series(&self.pool, settings_sql)).await
     }
 }

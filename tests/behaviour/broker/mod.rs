@@ -2,6 +2,7 @@
 
 mod acknowledgements;
 mod batches;
+mod handlers;
 mod health;
 mod indexes;
 mod names;

@@ -12,6 +12,7 @@ mod nats;
 mod rabbitmq;
 #[cfg(feature = "kafka")]
 mod replay;
+mod round_trips;
 mod storm;
 mod throughput;
 

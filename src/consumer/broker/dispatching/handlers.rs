@@ -80,6 +80,10 @@ impl<'a> Handlers<'a> {
         };
         let mut unhandled: Vec<_> = deliveries.into_iter().map(Some).collect();
         for indexes in new_indexes.chunks(call_size) {
+            // A failure here belongs to the previous call. The commit checks the last one.
+            if !self.running.is_empty() {
+                connection.check_transaction().await?;
+            }
             indexes.clone_into(&mut self.running);
             let deliveries: Vec<_> = indexes
                 .iter()
@@ -90,7 +94,6 @@ impl<'a> Handlers<'a> {
             let limit = self.limit;
             let time_left = limit.saturating_sub(self.started_at.elapsed());
             connection
-                .clone()
                 .run_handler(move |transaction| {
                     // The call is inside the future, so that its panic is caught too.
                     let handling = async move { handler(transaction, deliveries).await };
