@@ -1,5 +1,6 @@
 //! NATS JetStream. `tests/setup` installs the server, and `INBOXD_TEST_NATS` can name another.
 
+mod dead_letters;
 mod position;
 
 use std::{path::Path, process::Command};

@@ -2,6 +2,7 @@
 
 mod delivery_limit;
 mod order;
+mod queue_types;
 
 use inboxd::consumer::broker::RabbitSource;
 use lapin::{

@@ -99,8 +99,8 @@ impl KafkaSource {
     /// always waits for all in-sync replicas, whatever `acks` says. Its producer also ignores
     /// the settings for transactions, idempotence, buffering and delivery reports.
     ///
-    /// This function does not connect to Kafka. An invalid setting or a missing topic is reported
-    /// as an error by [`Consumer::run`](super::Consumer::run).
+    /// This function does not connect to Kafka. An invalid setting, a missing topic or a compacted
+    /// dead-letter topic is reported as an error by [`Consumer::run`](super::Consumer::run).
     pub fn new(
         settings: impl IntoIterator<Item = (impl Into<String>, impl Into<String>)>,
         topics: impl IntoIterator<Item = impl Into<String>>,
@@ -159,16 +159,25 @@ impl KafkaSource {
         Ok(Clients { member, producer })
     }
 
-    async fn warn_if_dead_letters_are_compacted(&self) -> Result<(), BoxError> {
+    /// Refuses a compacted topic for dead letters. Only warns if the topic cannot be inspected.
+    async fn check_dead_letter_topic(&self) -> Result<(), SourceError> {
         let config = self.settings.for_inspector();
-        let topic = Arc::clone(&self.dead_letter_topic);
+        let topic = &*self.dead_letter_topic;
+        let name = topic.to_owned();
         let runtime = Handle::current();
-        if on_own_thread(move || topics::is_compacted(&config, &topic, &runtime)).await? {
-            tracing::warn!(
-                topic = &*self.dead_letter_topic,
-                "the dead-letter topic is compacted, so Kafka keeps only the last dead letter of \
-                 each key, and refuses those without a key; set its cleanup.policy to delete"
-            );
+        match on_own_thread(move || topics::cleanup_policy(&config, &name, &runtime)).await? {
+            Some(policy) if policy.contains("compact") => {
+                return Err(SourceError::permanent(format!(
+                    "the dead-letter topic {topic:?} is compacted, so Kafka would keep only the \
+                     last dead letter of each key; set its cleanup.policy to delete"
+                )));
+            }
+            Some(_) => {}
+            None => tracing::warn!(
+                topic,
+                "the consumer cannot check whether the dead-letter topic is compacted, which would \
+                 lose dead letters; grant its Kafka user DescribeConfigs on the topic"
+            ),
         }
         Ok(())
     }
@@ -212,8 +221,9 @@ impl Source for KafkaSource {
         match lookup {
             Ok(()) if self.has_found_topics => Ok(()),
             Ok(()) => {
+                self.check_dead_letter_topic().await?;
                 self.has_found_topics = true;
-                Ok(self.warn_if_dead_letters_are_compacted().await?)
+                Ok(())
             }
             // A restarting broker can report a topic as unknown although it exists.
             Err(SourceError::Permanent(error)) if self.has_found_topics => {

@@ -53,15 +53,16 @@ pub(super) fn check_existence(inspector: &Inspector, topics: &[String]) -> Resul
     Ok(())
 }
 
-/// Whether a topic is known to be compacted. The client may lack the permission to find that out.
-pub(super) fn is_compacted(config: &ClientConfig, topic: &str, runtime: &Handle) -> bool {
-    let cleanup_policy = || {
-        let admin: AdminClient<_> = config.create_with_context(Silent).ok()?;
-        let options = AdminOptions::new().request_timeout(Some(DESCRIBE_TIMEOUT));
-        let topics = [ResourceSpecifier::Topic(topic)];
-        let request = admin.describe_configs(&topics, &options);
-        let settings = runtime.block_on(request).ok()?.pop()?.ok()?;
-        settings.get("cleanup.policy")?.value.clone()
-    };
-    cleanup_policy().is_some_and(|policy| policy.contains("compact"))
+/// Reads a topic's `cleanup.policy`. The client may lack the permission for that.
+pub(super) fn cleanup_policy(
+    config: &ClientConfig,
+    topic: &str,
+    runtime: &Handle,
+) -> Option<String> {
+    let admin: AdminClient<_> = config.create_with_context(Silent).ok()?;
+    let options = AdminOptions::new().request_timeout(Some(DESCRIBE_TIMEOUT));
+    let topics = [ResourceSpecifier::Topic(topic)];
+    let request = admin.describe_configs(&topics, &options);
+    let settings = runtime.block_on(request).ok()?.pop()?.ok()?;
+    settings.get("cleanup.policy")?.value.clone()
 }

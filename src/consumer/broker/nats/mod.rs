@@ -1,5 +1,6 @@
 //! NATS JetStream: a durable pull consumer with explicit acknowledgements.
 
+mod dead_letters;
 mod headers;
 mod order;
 mod outstanding;
@@ -7,7 +8,10 @@ mod pull;
 mod stored;
 mod subjects;
 
-use std::{fmt, sync::Arc};
+use std::{
+    fmt,
+    sync::{Arc, atomic::AtomicU32},
+};
 
 use async_nats::jetstream::{
     self, ErrorCode,
@@ -17,7 +21,10 @@ use async_nats::jetstream::{
     stream::Stream,
 };
 
-use self::{order::Order, outstanding::Outstanding, pull::Puller, stored::StoredMessages};
+use self::{
+    dead_letters::DeadLetters, order::Order, outstanding::Outstanding, pull::Puller,
+    stored::StoredMessages,
+};
 use super::{
     delivery::RawDelivery,
     source::{Demand, Receipt, Received, Source, SourceError},
@@ -103,10 +110,9 @@ struct Subscription {
 
 /// The part of a subscription that the receipts of its messages share.
 struct Link {
-    context: jetstream::Context,
     outstanding: Arc<Outstanding>,
     consumer: String,
-    dead_letter_subject: String,
+    dead_letters: DeadLetters,
     window: usize,
 }
 
@@ -118,6 +124,11 @@ impl NatsSource {
     /// a stream must store it, and this JetStream consumer must not receive it. These conditions
     /// are checked when the source connects, and [`Consumer::run`](super::Consumer::run) returns an
     /// error if one of them is not met.
+    ///
+    /// It also returns an error if that stream would discard dead letters. That is the case with
+    /// the retention policy `interest` and no consumer for the subject, and with a `max_msgs` or
+    /// `max_msgs_per_subject` below 1,000 that discards old messages. If the NATS user may not
+    /// inspect the stream, the source logs a warning and continues.
     pub fn new(
         context: jetstream::Context,
         stream: impl Into<String>,
@@ -139,7 +150,7 @@ impl NatsSource {
         let stream = self.find_stream().await?;
         let consumer = self.find_consumer(&stream).await?;
         let info = consumer.cached_info();
-        self.check_dead_letter_subject(&info.config).await?;
+        let dead_letters = self.open_dead_letters(&info.config).await?;
 
         let stored = StoredMessages {
             context: self.context.clone(),
@@ -159,10 +170,9 @@ impl NatsSource {
         let window = pull::limit_or_max(info.config.max_ack_pending);
         let puller = Puller::start(self.context.clone(), consumer, demand).await?;
         let link = Arc::new(Link {
-            context: self.context.clone(),
             outstanding: Arc::clone(&puller.outstanding),
             consumer: self.consumer.clone(),
-            dead_letter_subject: self.dead_letter_subject.clone(),
+            dead_letters,
             window,
         });
         Ok(Subscription {
@@ -235,7 +245,7 @@ impl NatsSource {
     }
 
     /// Checks that a stream stores the dead letters, and that this consumer does not receive them.
-    async fn check_dead_letter_subject(&self, config: &Config) -> Result<(), SourceError> {
+    async fn open_dead_letters(&self, config: &Config) -> Result<DeadLetters, SourceError> {
         let subject = &self.dead_letter_subject;
         if !subjects::is_literal(subject) {
             return Err(self.subject_error("must not contain a wildcard or an empty token"));
@@ -258,7 +268,7 @@ impl NatsSource {
                  its own dead letters; choose another subject",
             ));
         }
-        Ok(())
+        DeadLetters::open(self.context.clone(), subject.clone(), &stream).await
     }
 
     fn subject_error(&self, reason: &str) -> SourceError {
@@ -319,6 +329,7 @@ impl Source for NatsSource {
         let receipt = NatsReceipt {
             consumer_sequence: fetched.consumer_sequence,
             position: position.clone(),
+            dead_letter_generation: AtomicU32::new(0),
             link: Arc::clone(&subscription.link),
         };
         let delivery = headers::to_delivery(fetched.message, position);
@@ -338,6 +349,7 @@ pub struct NatsReceipt {
     consumer_sequence: Option<u64>,
     /// Where this copy is stored. The delivery of a replayed dead letter has its original position.
     position: String,
+    dead_letter_generation: AtomicU32,
     link: Arc<Link>,
 }
 
@@ -364,18 +376,10 @@ impl Receipt for NatsReceipt {
         extra_headers: &[(&'static str, String)],
     ) -> Result<(), BoxError> {
         let link = &self.link;
-        // The id is the same in every attempt, so NATS drops a dead letter that is sent twice.
         let id = format!("{}:{}", link.consumer, self.position);
-        let headers = headers::for_dead_letter(delivery, extra_headers, &id)?;
-        let subject = link.dead_letter_subject.clone();
-        let payload = delivery.payload.clone().into();
-
-        let confirmation = link
-            .context
-            .publish_with_headers(subject, headers, payload)
-            .await?;
-        confirmation.await?;
-        Ok(())
+        link.dead_letters
+            .publish(delivery, extra_headers, &id, &self.dead_letter_generation)
+            .await
     }
 
     fn is_revoked(&self) -> bool {

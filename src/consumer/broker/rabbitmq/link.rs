@@ -9,7 +9,7 @@ use lapin::{
         ConfirmSelectOptions, QueueDeclareOptions,
     },
     tcp::OwnedTLSConfig,
-    types::{FieldTable, ShortString},
+    types::{AMQPValue, FieldTable, ShortString},
     uri::AMQPUri,
 };
 use tokio::sync::Mutex;
@@ -24,6 +24,9 @@ const NO_REPLY_TEXT: &str = "";
 
 /// The exchange that routes a message to the queue that its routing key names.
 const DEFAULT_EXCHANGE: &str = "";
+
+/// The argument that sets the priority of a consumer.
+pub(super) const PRIORITY: &str = "x-priority";
 
 /// The broker and its two queues.
 #[derive(Clone)]
@@ -110,8 +113,11 @@ impl Link {
         let queue = self.address.queue.as_str().into();
         let generated_tag = ShortString::default();
         let options = BasicConsumeOptions::default();
+        // AMQP does not tell a queue's type. This is the default priority, but a stream refuses it.
+        let mut arguments = FieldTable::default();
+        arguments.insert(PRIORITY.into(), AMQPValue::LongInt(0));
         self.channel
-            .basic_consume(queue, generated_tag, options, FieldTable::default())
+            .basic_consume(queue, generated_tag, options, arguments)
             .await
     }
 

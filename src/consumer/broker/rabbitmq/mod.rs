@@ -32,12 +32,13 @@ const MIN_DELIVERY_LIMIT: u32 = 4;
 // Reply codes of AMQP.
 const ACCESS_REFUSED: u16 = 403;
 const NOT_FOUND: u16 = 404;
+const PRECONDITION_FAILED: u16 = 406;
 const NOT_ALLOWED: u16 = 530;
 
 /// A source of messages that reads a RabbitMQ queue.
 ///
 /// You must declare and bind the queue yourself. `examples/rabbitmq.rs` shows how to declare queues
-/// with `lapin`.
+/// with `lapin`. It must be a quorum queue or a classic queue. The source refuses a stream.
 ///
 /// A handler receives numeric header values as text. Nested headers are flattened, and get names
 /// such as `x-death.0.queue`. The message properties `content-type`, `content-encoding`,
@@ -251,6 +252,18 @@ impl RabbitSource {
                     self.address.queue
                 ));
             }
+        }
+
+        if let ErrorKind::ProtocolError(refusal) = error.kind()
+            && refusal.get_id() == PRECONDITION_FAILED
+            && refusal.get_message().as_str().contains(link::PRIORITY)
+        {
+            return SourceError::permanent(format!(
+                "the RabbitMQ queue {:?} is a stream, which does not deliver the messages that \
+                 arrive or are unacknowledged while the consumer is disconnected; use a quorum \
+                 queue or a classic queue",
+                self.address.queue
+            ));
         }
 
         if is_permanent(&error) {

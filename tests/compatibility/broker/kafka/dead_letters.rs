@@ -42,14 +42,14 @@ async fn a_dead_letter_that_is_too_large_is_reported_until_it_is_stored_whatever
 }
 
 #[tokio::test]
-async fn a_compacted_dead_letter_topic_causes_a_warning_at_the_start() {
-    for (policy, warnings) in [("delete", 0), ("compact", 1), ("compact,delete", 1)] {
+async fn a_compacted_dead_letter_topic_is_refused_at_the_start() {
+    let database = prepared().await;
+    for policy in ["compact", "compact,delete"] {
         let broker = start().await;
         let settings = [("cleanup.policy", policy)];
         broker.configure(DEAD_LETTERS, &settings).await;
-        connected(broker.source().await).await.close().await;
-        let texts = ["is compacted", &broker.topic(DEAD_LETTERS)];
-        assert_eq!(count_warnings(&texts), warnings, "{policy}");
+        let error = refusal(consumer(&database.pool), broker.source().await).await;
+        assert!(error.contains("cleanup.policy to delete"), "{error}");
     }
 }
 

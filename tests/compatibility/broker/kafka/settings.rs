@@ -123,6 +123,7 @@ async fn scram_works_with_the_least_permissions_and_a_wrong_login_ends_the_run()
     let source = source(("client.id", "billing"));
     consumer.run(source, script, work).await.unwrap();
     assert_worked_once_in_order(&database, 1).await;
+    assert_eq!(count_warnings(&["DescribeConfigs", &dead]), 1);
 }
 
 #[cfg(feature = "kafka-tls")]

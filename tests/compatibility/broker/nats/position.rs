@@ -7,15 +7,15 @@ use super::*;
 const MESSAGES: usize = 3;
 
 /// A server that keeps its ports and its files when it restarts.
-struct Node {
+pub(super) struct Node {
     process: Option<Process>,
-    port: u16,
+    pub(super) port: u16,
     arguments: Vec<String>,
     store: TempDir,
 }
 
 impl Node {
-    fn start(arguments: Vec<String>) -> Self {
+    pub(super) fn start(arguments: Vec<String>) -> Self {
         let mut node = Self {
             process: None,
             port: free_port(),
@@ -35,7 +35,7 @@ impl Node {
     }
 }
 
-fn start_cluster() -> Vec<Node> {
+pub(super) fn start_cluster() -> Vec<Node> {
     let routes = [(); 3].map(|()| format!("nats://127.0.0.1:{}", free_port()));
     let start = |(number, route)| {
         let all = routes.join(",");
@@ -46,7 +46,7 @@ fn start_cluster() -> Vec<Node> {
 }
 
 /// Repeats a request on a new connection until it succeeds, because there may be no leader yet.
-async fn request<T, E>(
+pub(super) async fn request<T, E>(
     nodes: &[Node],
     what: &str,
     send: impl AsyncFn(jetstream::Context) -> Result<T, E>,
@@ -59,7 +59,7 @@ async fn request<T, E>(
     .await
 }
 
-fn stream_config(nodes: &[Node], name: &str) -> stream::Config {
+pub(super) fn stream_config(nodes: &[Node], name: &str) -> stream::Config {
     stream::Config {
         name: name.to_owned(),
         num_replicas: nodes.len(),
