@@ -4,6 +4,7 @@
 mod backlog;
 #[macro_use]
 mod conformance;
+mod examples;
 #[cfg(feature = "kafka")]
 mod kafka;
 #[cfg(feature = "nats")]

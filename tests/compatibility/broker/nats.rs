@@ -1,6 +1,7 @@
 //! NATS JetStream. `tests/setup` installs the server, and `INBOXD_TEST_NATS` can name another.
 
 mod dead_letters;
+mod example;
 mod position;
 
 use std::{path::Path, process::Command};

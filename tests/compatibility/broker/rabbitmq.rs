@@ -1,6 +1,7 @@
 //! RabbitMQ 4, with quorum queues of default settings. `tests/setup` installs the server.
 
 mod delivery_limit;
+mod example;
 mod order;
 mod queue_types;
 

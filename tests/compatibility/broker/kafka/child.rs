@@ -1,34 +1,9 @@
 //! Consumers that run in processes of their own: the examples and `program.rs`.
 
-use std::{
-    env,
-    ffi::OsStr,
-    fs,
-    path::{Path, PathBuf},
-    process::{Command, ExitStatus},
-};
+use std::{ffi::OsStr, fs, process::ExitStatus};
 
 use super::*;
-use crate::{
-    support::{signal, succeeded},
-    toolchains::jdbc_url,
-};
-
-/// The folder with both programs. Cargo does not build examples for a single test binary.
-static PROGRAMS: LazyLock<PathBuf> = LazyLock::new(|| {
-    let mut cargo = Command::new(env!("CARGO"));
-    cargo.args(["build", "--locked", "--offline", "--all-features"]);
-    cargo.args(["--example", "kafka", "--example", "kafka_member"]);
-    // These describe this test, and would make cargo run the build scripts of dependencies again.
-    for (name, _) in env::vars() {
-        if name.starts_with("CARGO_PKG_") || name.starts_with("CARGO_MANIFEST_") {
-            cargo.env_remove(name);
-        }
-    }
-    succeeded(cargo.output().unwrap());
-    let target = Path::new(env!("CARGO_TARGET_TMPDIR")).parent().unwrap();
-    target.join("debug/examples")
-});
+use crate::{broker::examples::PROGRAMS, support::signal, toolchains::jdbc_url};
 
 /// A running consumer. It is killed when it is dropped.
 pub(super) struct Child {
