@@ -29,8 +29,8 @@ use super::{
     retry_rules::Blame,
 };
 
-/// A commit that fails outside a transaction. In an aborted one it does not, so a statement that
-/// does must precede it.
+/// Unlike a plain COMMIT, this one fails outside a transaction. It still succeeds in an aborted
+/// transaction, so another statement must come first, and fail there.
 ///
 /// sqlx does not see this COMMIT. It later rolls back the empty transaction that the chain began.
 const COMMIT: &str = "commit and chain";

@@ -230,11 +230,31 @@ async fn the_remedy_names_an_inherited_condition_whose_column_is_missing() {
 
 #[tokio::test]
 #[ignore = "slow"]
-async fn the_remedy_names_a_condition_that_has_lost_its_function_to_a_rename() {
+async fn the_remedy_names_a_condition_that_has_lost_its_function() {
     let scenario = inbox_with_condition("topic = 'open'").await;
-    let replace = "alter table inbox rename to former; create table inbox (id int)";
-    scenario.app.execute(replace).await;
+    let function = "select oid::regproc::text from pg_proc where proname ~ '^keep_while_'";
+    let function: String = scenario.app.value(function).await;
+    let drop = format!("drop function {function}");
+    scenario.app.execute(&drop).await;
     assert_is_cured(&scenario, "topic = 'open'", "topic = 'open'").await;
+}
+
+#[tokio::test]
+#[ignore = "slow"]
+async fn a_condition_needs_no_remedy_after_another_table_has_taken_the_inboxs_name() {
+    let scenario = inbox_with_condition("topic = 'open'").await;
+    let replace = "insert into inbox (message_id, topic) values (gen_random_uuid(), 'open');
+        alter table inbox rename to former; create table inbox (id int)";
+    scenario.app.execute(replace).await;
+    for _ in 0..3 {
+        scenario.skip_days(1);
+        scenario.inboxd(&["run"]).run().await;
+    }
+    assert!(scenario.exists(FIRST_PARTITION).await);
+
+    scenario.app.execute("update former set topic = ''").await;
+    scenario.inboxd(&["run"]).run().await;
+    assert!(!scenario.exists(FIRST_PARTITION).await);
 }
 
 #[tokio::test]

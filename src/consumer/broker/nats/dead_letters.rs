@@ -99,7 +99,8 @@ impl DeadLetters {
     }
 
     /// Publishes a dead letter, and fails unless it is stored. NATS drops a second copy with the
-    /// same `id` and `generation`, so this function changes the latter only if the id is spoilt.
+    /// same `id` and `generation`. The generation rises only if NATS remembers that pair without
+    /// having stored the letter.
     pub(super) async fn publish(
         &self,
         delivery: &RawDelivery,
