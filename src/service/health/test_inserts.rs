@@ -21,6 +21,7 @@ use super::{
 use crate::service::{
     error::{Error, ErrorKind, Result},
     inbox::{Identifier, Inbox, QualifiedName},
+    inspect,
     postgres::{
         Session,
         catalog::statistics::{self, Refresh, StatisticsByTable},
@@ -90,6 +91,9 @@ impl TestInserts {
     pub(super) fn reason_if_untested(&self, session: &Session, inbox: &Inbox) -> Option<String> {
         if !may_test(session, inbox) {
             return Some(MAY_NOT_TEST.into());
+        }
+        if inspect::has_trigger_for_new_rows(&inbox.parent) {
+            return Some("The test insert cannot fire an `after insert` row trigger.".into());
         }
         let error = self.unproven.get(inbox.name())?;
         // Any other message may quote a row, and the health status needs no token.

@@ -248,6 +248,14 @@ fn after_triggers(table: &Parent) -> Option<Defect> {
     triggers.map(Defect::AfterTriggers)
 }
 
+/// Whether a user's trigger fires only for new messages, and so never for a duplicate.
+pub(crate) fn has_trigger_for_new_rows(table: &Parent) -> bool {
+    let triggers = users_triggers(table, |trigger| {
+        trigger.is_for_each_row() && trigger.is_on_insert() && !trigger.is_before()
+    });
+    !table.is_guarded() && triggers.is_some()
+}
+
 /// Finds the partitions that have lost inboxd's comment. Their trigger shows that they once had it.
 fn unmarked_partitions(table: &Parent) -> Option<Defect> {
     let has_lost_marker =

@@ -18,7 +18,7 @@ mod wider_indexes;
 
 pub(crate) use self::{
     census::{Census, OtherTable, census},
-    defects::{check_layout, trigger_and_rule_defects},
+    defects::{check_layout, has_trigger_for_new_rows, trigger_and_rule_defects},
     discovery::{Candidates, Discovered, UnusableTable, discover},
     functions::{
         FixedFunction, day_checksum, guard_checksum, has_other_day_function, has_outdated_guard,

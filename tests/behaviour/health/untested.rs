@@ -196,3 +196,17 @@ async fn a_test_that_has_proven_nothing_does_not_end_a_deduplication_gap() {
     scenario.run().await;
     assert_eq!(verdict(&status(&scenario).await), "healthy");
 }
+
+#[tokio::test]
+async fn a_uuidv7_inbox_is_untested_while_it_has_a_trigger_that_only_new_messages_fire() {
+    let scenario = Scenario::inbox_with(&[UUIDV7, "--retention=1d", "--ahead=1"]).await;
+    let trigger = "create function mine() returns trigger language plpgsql
+          as $$ begin perform from public.gone; return null; end $$;
+        create trigger mine after insert on inbox for each row execute function mine()";
+    scenario.app.execute(trigger).await;
+    assert_eq!(scenario.deliver(2).await, Err("42P01".into()));
+    assert_eq!(verdict(&status(&scenario).await), "untested");
+
+    scenario.app.execute("drop trigger mine on inbox").await;
+    assert_eq!(verdict(&status(&scenario).await), "healthy");
+}
