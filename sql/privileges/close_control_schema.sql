@@ -11,11 +11,15 @@ begin
     ))
     from pg_class where relnamespace = 'inboxd'::regnamespace and relkind = 'r'
   ) and not exists (
-    select from inboxd.inboxes as other
-    join inboxd.partitions on partitions.inbox = other.id
-    join pg_class on pg_class.oid = partitions.table_oid and relispartition
-    cross join aclexplode(relacl)
-    where other.id <> {inbox} and grantee = reader and privilege_type = 'SELECT'
+    with other as (
+      select table_oid, name from inboxd.partitions
+      where inbox in (select id from inboxd.inboxes) and inbox <> {inbox}
+    )
+    select from pg_class cross join aclexplode(relacl)
+    where relispartition and grantee = reader and privilege_type = 'SELECT' and (
+      -- A rename keeps the oid, and a restore keeps the name.
+      oid in (select table_oid from other) or oid::regclass::text in (select name from other)
+    )
   ) then
     revoke select on all tables in schema inboxd from {role} cascade;
   end if;

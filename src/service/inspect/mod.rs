@@ -30,6 +30,7 @@ pub(crate) use self::{
     },
     properties::adjustments,
     remembered::{Record, Remembered, TAKEN_DAYS},
+    renamed_partitions::renamed_partitions,
     subscribers::{SubscriberRisk, publications_of, publishes_new_tables, risky_publications},
     wider_indexes::wider_indexes,
 };

@@ -1,7 +1,9 @@
 //! Recognises a partition that somebody has renamed or moved to another schema. That person may
 //! want its rows, so a run keeps it when it expires.
 
-use crate::service::inbox::{Bound, ObjectNames, Parent, Range, Relation};
+use std::collections::BTreeSet;
+
+use crate::service::inbox::{Bound, ObjectNames, Parent, QualifiedName, Range, Relation};
 
 /// inboxd sets this on the partitions that it creates, which tells them from the user's own.
 const OUR_STORAGE_PARAMETER: &str = "autovacuum_vacuum_insert_threshold=-1";
@@ -15,6 +17,20 @@ pub(super) fn present_names(table: &Parent) -> Option<ObjectNames> {
     let mut prefix = table.name.clone();
     prefix.schema = table.stored_policy()?.policy.partition_schema.0;
     Some(ObjectNames { prefix })
+}
+
+/// The names of the attached partitions that [`is_renamed`] finds.
+pub(crate) fn renamed_partitions(table: &Parent) -> BTreeSet<&QualifiedName> {
+    let names = present_names(table);
+    let has_other_name = |partition: &&Relation| {
+        let range = partition.range();
+        range.is_some_and(|range| is_renamed(partition, range, names.as_ref()))
+    };
+    table
+        .attached()
+        .filter(has_other_name)
+        .map(|it| &it.name)
+        .collect()
 }
 
 /// Whether a partition no longer has the name that inboxd has given it. A rename of the whole

@@ -139,3 +139,37 @@ async fn an_archive_does_not_count_as_another_inbox_of_the_reader() {
     change(&scenario, "revoke select on inbox from analyst").await;
     assert!(!may_read(&scenario, "analyst", HISTORY).await);
 }
+
+#[tokio::test]
+async fn the_schema_to_which_a_partition_was_moved_is_neither_opened_nor_closed() {
+    let scenario = with_reader(&[]).await;
+    let move_partition = format!(
+        "create schema legal; grant usage on schema legal to analyst;
+         alter table {} set schema legal",
+        partition()
+    );
+    change(&scenario, &move_partition).await;
+    let swap = "grant select on inbox to newcomer; revoke select on inbox from analyst";
+    change(&scenario, swap).await;
+
+    for (role, expected) in [("analyst", true), ("newcomer", false)] {
+        let usage = format!("select has_schema_privilege('{role}', 'legal', 'usage')");
+        assert_eq!(scenario.admin.value::<bool>(&usage).await, expected);
+    }
+}
+
+#[tokio::test]
+#[ignore = "slow"]
+async fn a_dump_that_was_restored_during_a_pause_keeps_the_readers_of_another_inbox() {
+    let scenario = with_reader(&[]).await;
+    scenario.ok(&["init", "--inbox=mail", "--ahead=1"]).await;
+    change(&scenario, "grant select on mail to analyst").await;
+    scenario.ok(&["pause", "--for=1h"]).await;
+    let dump = scenario.app.dump(&[]).await;
+    let scenario = scenario.in_new_database("").await;
+    scenario.app.psql(&dump).await.unwrap();
+
+    change(&scenario, "revoke select on inbox from analyst").await;
+    assert!(!may_read(&scenario, "analyst", &partition()).await);
+    assert!(may_read(&scenario, "analyst", HISTORY).await);
+}

@@ -6,6 +6,7 @@ use uuid::Uuid;
 
 use crate::service::{
     inbox::{Identifier, Parent, QualifiedName, Relation},
+    inspect,
     postgres::{Sql, sql, sql_file},
 };
 
@@ -32,13 +33,15 @@ pub(crate) fn restrict_sql(inbox: &Parent, relations: Vec<&QualifiedName>) -> Ve
     statements
 }
 
-/// The schemas of these relations, except that of the inbox, whose privileges are the operator's.
+/// The schemas of these relations, except those whose privileges are the operator's: that of the
+/// inbox, and any to which somebody has moved a partition.
 fn other_schemas<'a>(
     inbox: &Parent,
     relations: impl Iterator<Item = &'a QualifiedName>,
 ) -> BTreeSet<Identifier> {
+    let renamed = inspect::renamed_partitions(inbox);
     relations
-        .filter(|name| name.schema != inbox.name.schema)
+        .filter(|name| name.schema != inbox.name.schema && !renamed.contains(name))
         .map(|name| Identifier(name.schema.clone()))
         .collect()
 }
