@@ -48,6 +48,10 @@ pub(super) async fn plan(
 
     let standing = Standing::read(session, table).await?;
     let predecessor = standing.predecessor.as_ref();
+    report.add(predecessor.and_then(|it| it.check_owner(table)));
+    if !report.is_ready() {
+        return Ok(AdoptionPlan::without_steps(report, &source));
+    }
     let request = &request.inheriting(predecessor.map(Predecessor::policy));
     let Some(key) = key.or_else(|| Key::new(table, predecessor?.key())) else {
         report.add([refusals::explain_unknown_key()]);
@@ -238,6 +242,7 @@ fn management_step(
     statements.push(inboxes::save_sql(inbox));
 
     let mut last = comments::store_policy_sql(inbox);
+    last.extend(predecessor.map_or(Vec::new(), |it| it.hand_over_saved_rows_sql(inbox)));
     if table.objects.is_none() && table.takes_triggers() {
         statements.insert(0, schemas::take_names_sql(inbox));
         last.extend(use_own_functions_sql(inbox));

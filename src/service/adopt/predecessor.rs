@@ -5,11 +5,13 @@ use std::time::Duration;
 
 use uuid::Uuid;
 
-use super::{AdoptionRequest, again::policy_flags, report::Finding};
+use super::{AdoptionRequest, again::policy_flags, report::Finding, switch::rename_table_sql};
 use crate::service::{
     error::Result,
     format,
-    inbox::{Day, Identifier, Inbox, Parent, Policy, QualifiedName, Relation, StoredPolicy},
+    inbox::{
+        Day, Identifier, Inbox, Parent, Policy, QualifiedName, Relation, SavedRows, StoredPolicy,
+    },
     inspect::{Census, OtherTable, Record, census},
     postgres::{
         Session, Sql, catalog,
@@ -146,6 +148,21 @@ impl Predecessor {
         }))
     }
 
+    /// The adoption runs as the table's owner, so it cannot replace the inbox of another role.
+    pub(super) fn check_owner(&self, table: &Parent) -> Option<Finding> {
+        let replaced = self.replaced.as_ref()?;
+        let owner = &replaced.owner.name;
+        (*owner != table.owner.name).then(|| {
+            Finding::change(
+                format!(
+                    "the table has taken the partitions of {}, which has another owner",
+                    replaced.name
+                ),
+                format!("Run `alter table {} owner to {owner}`", table.name),
+            )
+        })
+    }
+
     /// Refuses to end the holds of a replaced inbox, as `inboxd unmanage` does.
     pub(super) fn check_holds(&self, request: &AdoptionRequest) -> Option<Finding> {
         let replaced = self.replaced.as_ref()?;
@@ -199,16 +216,24 @@ impl Predecessor {
         statements.extend(self.record.map(inboxes::delete_sql));
         statements
     }
+
+    /// Gives the saved rows of a replaced inbox the names under which `inbox` looks for them.
+    pub(super) fn hand_over_saved_rows_sql(&self, inbox: &Inbox) -> Vec<Sql> {
+        let names = inbox.object_names();
+        let saved_rows = self.replaced.iter().flat_map(SavedRows::of_inbox);
+        saved_rows
+            .filter(|saved| saved.table != names.saved_rows(saved.day))
+            .map(|saved| rename_table_sql(&saved.table, &names.saved_rows(saved.day)))
+            .collect()
+    }
 }
 
-/// The adoption runs as the table's owner, so it cannot replace the inbox of another role.
 fn has_taken_days_of(other: &OtherTable, inbox: &Parent) -> bool {
     let is_of_inbox = |name: &QualifiedName| match &inbox.objects {
         Some(objects) => objects.names.is_partition(name),
         None => name.name.starts_with(&format!("{}_", inbox.name.name)),
     };
-    other.table.owner.name == inbox.owner.name
-        && other.taken_days.iter().any(|day| is_of_inbox(&day.name))
+    other.taken_days.iter().any(|day| is_of_inbox(&day.name))
 }
 
 /// The policy in a record, without its consumer roles. Other roles can edit a record, and must not

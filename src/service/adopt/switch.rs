@@ -393,23 +393,21 @@ fn can_search_by(index: &Index, key: &Key) -> bool {
         .is_some_and(|leading| key.is_within(leading))
 }
 
-/// Gives a table another name, and another schema if that differs. Its indexes move with it.
+/// Gives a table another name and another schema, where those differ. Its indexes move with it.
 pub(super) fn rename_table_sql(from: &QualifiedName, to: &QualifiedName) -> Sql {
-    // The rename runs after any change of the schema, so it names the table in the new schema.
-    let rename = sql!(
-        "alter table {table} rename to {name}",
-        table = to.sibling(&from.name),
-        name = Identifier(to.name.clone())
-    );
-    if from.schema == to.schema {
-        return rename;
+    let mut statements = Vec::new();
+    if from.schema != to.schema {
+        let schema = Identifier(to.schema.clone());
+        statements.push(sql!("alter table {from} set schema {schema}", from, schema));
     }
-    sql!(
-        "alter table {from} set schema {schema};\n{rename}",
-        from,
-        schema = Identifier(to.schema.clone()),
-        rename
-    )
+    if from.name != to.name {
+        statements.push(sql!(
+            "alter table {table} rename to {name}",
+            table = to.sibling(&from.name),
+            name = Identifier(to.name.clone())
+        ));
+    }
+    Sql::join(statements, ";\n")
 }
 
 /// Hands the sequences of serial and identity columns over to another table.

@@ -48,17 +48,12 @@ impl Remembered {
             .max_by_key(|it| it.range)
     }
 
-    /// The recorded partitions from `today` on, by their names. An inbox's newest partition always
-    /// counts, because it may have been taken at any time since the last run.
+    /// The recorded partitions from `today` on, and those that are known as taken, by their names.
     pub(super) fn present_days(&self, today: Bound) -> HashMap<&QualifiedName, &PartitionRow> {
         let mut present = HashMap::new();
         for (inbox, rows) in &self.partitions {
             let is_present = |row: &&PartitionRow| *inbox == TAKEN_DAYS || row.range.from >= today;
-            let rows = rows.iter().filter(is_present);
-            present.extend(
-                rows.chain(self.newest_partition(*inbox))
-                    .map(|row| (&row.name, row)),
-            );
+            present.extend(rows.iter().filter(is_present).map(|row| (&row.name, row)));
         }
         present
     }

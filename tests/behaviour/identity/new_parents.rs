@@ -45,6 +45,7 @@ async fn a_new_parent_with_all_partitions_is_named_however_late_its_adoption_com
         let create = create_like(mode, "events", "including all");
         scenario.app.execute(&create).await;
         move_days(&scenario, "", "inbox", "events").await;
+        scenario.inboxd(&["run"]).run().await;
         scenario.skip_days(days_without_run.into());
         for _ in 0..5 {
             endure_days(&scenario, 1).await;
@@ -104,4 +105,65 @@ async fn a_new_parent_ends_no_hold_of_the_inbox_that_it_replaces() {
     scenario.live_days(2).await;
     assert!(scenario.is_attached(FIRST_PARTITION).await);
     assert_eq!(scenario.problems().await, [""; 0]);
+}
+
+#[tokio::test]
+async fn a_new_parent_with_another_owner_is_adopted_only_after_the_advised_change() {
+    for mode in MODES {
+        let scenario = with_expired_day(mode).await;
+        let policy = policy_of(&scenario, "inbox").await;
+        let create = create_like(mode, "events", "");
+        scenario.app.execute(&create).await;
+        move_days(&scenario, "", "inbox", "events").await;
+        let give_away = "create role dba; grant dba to app; alter table events owner to dba";
+        scenario.admin.execute(give_away).await;
+
+        let remedy = "alter table public.events owner to app";
+        let refused = scenario.inboxd(&["adopt", "--yes", "--inbox=events"]);
+        refused.run().await.fails(1, remedy);
+        scenario.admin.execute(remedy).await;
+        adopt(&scenario, "events").await;
+        assert_eq!(policy_of(&scenario, "events").await, policy);
+    }
+}
+
+#[tokio::test]
+#[ignore = "slow"]
+async fn a_new_parent_that_gets_new_names_takes_the_saved_rows_along() {
+    let scenario = Scenario::inbox_with(&["--ahead=2"]).await;
+    assert_eq!(scenario.deliver(2).await, Ok(1));
+    scenario.live_days(1).await;
+    scenario.ok(&["hold", "2027-03-01"]).await;
+    assert_eq!(scenario.deliver(1).await, Ok(0));
+    let create = create_like(GUARDED, "events", "including all");
+    scenario.app.execute(&create).await;
+    move_days(&scenario, "", "inbox", "events").await;
+    // The old parent gets a new day, and so keeps its functions.
+    endure_days(&scenario, 1).await;
+
+    adopt(&scenario, "events").await;
+    let duplicate = insert(2).replace("inbox", "events");
+    assert_eq!(attempt(&scenario.app, &duplicate).await, Ok(0));
+    let saved = "table inboxd_partitions.events_held_20270301";
+    assert_eq!(attempt(&scenario.app, saved).await, Ok(2));
+
+    scenario.ok(&["release", "2027-03-01"]).await;
+    let left = "select from pg_class where relname ~ '_held_'";
+    assert_eq!(attempt(&scenario.app, left).await, Ok(0));
+}
+
+#[tokio::test]
+#[ignore = "slow"]
+async fn a_table_that_takes_all_days_only_after_they_have_passed_is_an_archive() {
+    let scenario = with_expired_day(UUIDV7).await;
+    scenario.skip_days(5);
+    let create = create_like(UUIDV7, "archive", "including all");
+    scenario.app.execute(&create).await;
+    move_days(&scenario, "", "inbox", "archive").await;
+    endure_days(&scenario, 1).await;
+    let problems = scenario.problems().await;
+    assert!(
+        problems.iter().all(|it| !it.contains("archive")),
+        "{problems:?}"
+    );
 }
