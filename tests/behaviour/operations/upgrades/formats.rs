@@ -14,9 +14,10 @@ use crate::support::{
 const VERSION_0_8: &str = include_str!("../../fixtures/version_0_8.sql");
 
 /// Each also has the adopted table `orders`, the consumer role `billing`, and a shortened policy.
-const REVISIONS: [&str; 2] = [
+const REVISIONS: [&str; 3] = [
     include_str!("../../fixtures/revision_2.sql"),
     include_str!("../../fixtures/revision_3.sql"),
+    include_str!("../../fixtures/revision_4.sql"),
 ];
 
 const SHORTENED: &str = "inbox: the retention period was shortened from 30 days to 1 day";
@@ -118,7 +119,11 @@ async fn the_data_of_each_revision_opens_whole_while_consumers_insert() {
             traffics.push((Traffic::start(&consumer, claim, 100).await, consumer));
         }
 
-        assert_eq!(scenario.problems().await, [UNSAVED, SHORTENED]);
+        // Since revision 4, a hold saves rows from its start.
+        let has_saved_row = dump.contains("inboxd_hold");
+        let mut expected = vec![UNSAVED, SHORTENED];
+        expected.retain(|problem| *problem != UNSAVED || !has_saved_row);
+        assert_eq!(scenario.problems().await, expected);
         let before = stored_data(&scenario).await;
         let retentions = before.0.iter().map(|inbox| &inbox[1]["retention"]);
         assert_eq!(Vec::from_iter(retentions), ["2days", "1day", "90days"]);
@@ -144,6 +149,8 @@ async fn the_data_of_each_revision_opens_whole_while_consumers_insert() {
         // The held day stays, and the others expire under their names.
         scenario.live_days(3).await;
         assert!(scenario.is_attached("inbox_2027_03_01").await);
+        let saved = attempt(&billing, "table inboxd_partitions.inbox_held_20270301").await;
+        assert_eq!(saved, Ok(has_saved_row.into()));
         assert!(!scenario.exists("inbox_2027_03_02").await);
         assert!(!scenario.exists("events_2027_03_01").await);
         scenario.ok(&["adopt", "--undo", "--inbox=orders"]).await;
