@@ -17,8 +17,9 @@ async fn instructions_of_status(mode: &str, days: i64) -> u64 {
         scenario.run().await;
     }
 
+    // inboxd executes itself once more.
     let count = "valgrind --tool=cachegrind --cache-sim=no --cachegrind-out-file=counts \
-        inboxd status >&2; sed -n 's/^summary: //p' counts";
+        --trace-children=yes inboxd status >&2; sed -n 's/^summary: //p' counts";
     let output = scenario.shell(count, &[]).await;
     assert!(output.status.success(), "{output:?}");
     let summary = String::from_utf8(output.stdout).unwrap();
