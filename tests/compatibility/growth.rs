@@ -1,11 +1,15 @@
 //! How the work of a command grows with the partitions. valgrind counts its instructions, so a
 //! busy machine gives the same result.
 
-use crate::support::scenario::{GUARDED, Scenario, UUIDV7};
+use crate::support::{
+    Server,
+    scenario::{GUARDED, Scenario, UUIDV7},
+};
 
 /// The instructions of `inboxd status` for an inbox with this many past partitions.
 async fn instructions_of_status(mode: &str, days: i64) -> u64 {
-    let scenario = Scenario::empty().await;
+    let server = Server::start(&[("max_locks_per_transaction", "256")]);
+    let scenario = Scenario::on(server).await;
     let retention = format!("--retention={days}d");
     if mode == UUIDV7 {
         scenario.ok(&["init", mode, &retention]).await;
