@@ -46,7 +46,9 @@ async fn an_adoption_that_waits_for_its_lock_does_not_take_the_functions_of_a_ne
 #[tokio::test]
 async fn a_new_inbox_does_not_take_the_functions_of_a_table_that_was_adopted_in_place() {
     let scenario = Scenario::empty().await;
-    let (from, to) = (later_message_id(0, 0), later_message_id(31, 0));
+    // All of March, so that inboxd creates no partition whose name would show the conflict.
+    let from = "01a3fe63080000000000000000000000";
+    let to = "01a49e082c0000000000000000000000";
     let create = format!(
         "create schema a; create schema b;
          create table a.inbox (message_id uuid primary key, topic text)
