@@ -158,23 +158,15 @@ class Site:
                 partition = self.complete("inboxd_partitions.inbox0_{yesterday}").replace("-", "_")
                 server.sql(r"\connect copy", f"drop table {partition}")
             arguments = [*self.complete(command).split(), "--reason=benchmark"]
-            costs[name] = self.cost(ended_clients_seconds,
-                                    lambda: server.inboxd(*arguments, database="copy"))
+            work = functools.partial(server.inboxd, *arguments, database="copy")
+            costs[name] = self.cost(ended_clients_seconds, work)
         return costs
 
     def measure_requests(self) -> dict[str, Cost]:
         costs = {}
         with self.service(INBOXD_OBSERVER__INTERVAL="60s") as (seconds, get):
             for path in ENDPOINTS:
-                completed = self.complete(path)
-
-                def repeat() -> int:
-                    count, end = 0, time.monotonic() + REQUEST_SECONDS
-                    while time.monotonic() < end:
-                        get(completed)
-                        count += 1
-                    return count
-
+                repeat = functools.partial(repeat_request, get, self.complete(path))
                 costs[f"GET {path.split('?')[0]}"] = self.cost(seconds, repeat)
         return costs
 
@@ -240,6 +232,14 @@ class Site:
         before = {side: clock() for side, clock in clocks.items()}
         count = work() or 1
         return {side: 1000 * (clock() - before[side]) / count for side, clock in clocks.items()}
+
+
+def repeat_request(get: Callable[[str], bytes], path: str) -> int:
+    count, end = 0, time.monotonic() + REQUEST_SECONDS
+    while time.monotonic() < end:
+        get(path)
+        count += 1
+    return count
 
 
 def ended_clients_seconds() -> float:
