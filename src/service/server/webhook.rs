@@ -64,6 +64,8 @@ struct PostLog {
     posted: Option<String>,
     /// True if `posted` is not yet recorded in the database.
     is_unsaved: bool,
+    /// The post that the database had at the last synchronisation. Empty if it had none.
+    stored: String,
     /// When the last post failed. `None` if it was delivered.
     failed_at: Option<Instant>,
     problem: watch::Sender<Option<Problem>>,
@@ -91,6 +93,7 @@ impl Webhook {
             // Assume this until the last post can be read, so that a restart is silent.
             posted: Some(Status::Healthy.to_string()),
             is_unsaved: false,
+            stored: Status::Healthy.to_string(),
             failed_at: None,
             problem: problem_sender,
         };
@@ -190,12 +193,19 @@ impl PostLog {
         if self.is_unsaved
             && let Some(posted) = &self.posted
         {
-            store.write(vec![webhooks::save_sql(id, posted)]).await?;
+            // A failed post must not replace one that the lock's next holder has delivered since.
+            let only_over = self.failed_at.map(|_| self.stored.as_str());
+            let save = webhooks::save_sql(id, posted, only_over);
+            store.write(vec![save]).await?;
+            self.stored.clone_from(posted);
             self.is_unsaved = false;
-        } else if let Some(posted) = store.posted_status(id).await? {
-            self.posted = Some(to_ascii(&posted));
-        } else if self.makes_first_post {
-            self.posted = None;
+        } else {
+            self.stored = store.posted_status(id).await?.unwrap_or_default();
+            if !self.stored.is_empty() {
+                self.posted = Some(to_ascii(&self.stored));
+            } else if self.makes_first_post {
+                self.posted = None;
+            }
         }
 
         // This comes last: a process that took over without the last post could repeat it.

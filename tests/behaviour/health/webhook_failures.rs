@@ -20,6 +20,7 @@ use rustls::{
 };
 use tokio::{
     net::TcpListener,
+    sync::RwLock,
     time::{Instant, sleep},
 };
 
@@ -41,6 +42,8 @@ struct Endpoint {
     url: String,
     answer: Arc<Mutex<Answer>>,
     received: Arc<Mutex<Vec<Received>>>,
+    /// Its write lock delays the answers.
+    gate: Arc<RwLock<()>>,
 }
 
 #[derive(Clone)]
@@ -57,9 +60,11 @@ impl Endpoint {
             url: secret_url("http", listener.local_addr().unwrap()),
             answer: Arc::new(Mutex::new(answer)),
             received: Arc::default(),
+            gate: Arc::default(),
         };
 
         let (answer, received) = (endpoint.answer.clone(), endpoint.received.clone());
+        let gate = endpoint.gate.clone();
         let respond = async move |request: Request| {
             let (at, (head, body)) = (Instant::now(), request.into_parts());
             let body = axum::body::to_bytes(body, usize::MAX).await.unwrap();
@@ -71,6 +76,7 @@ impl Endpoint {
             // Error pages often repeat the path.
             let page = head.uri.to_string();
             received.lock().unwrap().push(Received { at, head, body });
+            drop(gate.read().await);
             let code = StatusCode::from_u16(code).unwrap();
             (code, AppendHeaders(headers.to_vec()), page).into_response()
         };
@@ -102,6 +108,15 @@ fn config(url: &str) -> String {
 fn serve(scenario: &Scenario, url: &str) -> Service {
     let program = scenario.inboxd(&["serve"]).env("INBOXD_LOG", "trace");
     program.config(&config(url)).start()
+}
+
+/// A service whose posts go to `proxy` instead.
+fn serve_through(scenario: &Scenario, url: &str, proxy: &Endpoint) -> Service {
+    let program = scenario.inboxd(&["serve"]).config(&config(url));
+    program
+        .env("HTTP_PROXY", &proxy.url)
+        .env("NO_PROXY", "example.org")
+        .start()
 }
 
 async fn text(service: &Service, path: &str) -> String {
@@ -174,6 +189,40 @@ async fn another_replica_takes_a_failed_post_over_and_does_not_warn() {
     };
     let agent = concat!("inboxd/", env!("CARGO_PKG_VERSION"));
     assert_eq!(post.head.headers["user-agent"], agent);
+}
+
+#[tokio::test]
+async fn a_post_that_fails_after_another_replica_has_delivered_it_is_not_repeated() {
+    let scenario = Scenario::inbox().await;
+    let endpoint = Endpoint::answering((200, &[])).await;
+    let proxy = Endpoint::answering((200, &[])).await;
+    let cut_off = serve_through(&scenario, &endpoint.url, &proxy);
+    scenario.wait_for(HEALTHY_IS_POSTED).await;
+    let other = serve(&scenario, &endpoint.url);
+    other.wait_for_status("healthy").await;
+
+    let delay = proxy.gate.write().await;
+    proxy.fail();
+    scenario.app.execute(BREAK).await;
+    eventually("the post", async || proxy.received().get(1).cloned()).await;
+    // A post in progress does not take the lock again.
+    let end_lock = "select pg_terminate_backend(pid) from pg_locks
+        where locktype = 'advisory' and mode = 'ShareLock' and objsubid = 2";
+    scenario.admin.execute(end_lock).await;
+    scenario
+        .wait_for("select from inboxd.webhooks where verdict ^@ 'failing'")
+        .await;
+
+    drop(delay);
+    eventually("the failure", async || {
+        cut_off.log().contains("could not post").then_some(())
+    })
+    .await;
+    for service in [&cut_off, &cut_off, &other, &other, &other] {
+        let now = scenario.server.clock.now();
+        service.status_after("/observed_at", now).await;
+    }
+    assert_eq!(endpoint.received().len(), 1);
 }
 
 #[tokio::test]
@@ -343,11 +392,7 @@ async fn a_replica_that_is_cut_off_makes_the_other_post_only_once(outage: Durati
     let scenario = Scenario::inbox().await;
     let endpoint = Endpoint::answering((200, &[])).await;
     let proxy = Endpoint::answering((200, &[])).await;
-    let program = scenario.inboxd(&["serve"]).config(&config(&endpoint.url));
-    let _cut_off = program
-        .env("HTTP_PROXY", &proxy.url)
-        .env("NO_PROXY", "example.org")
-        .start();
+    let _cut_off = serve_through(&scenario, &endpoint.url, &proxy);
     scenario.wait_for(HEALTHY_IS_POSTED).await;
     let other = serve(&scenario, &endpoint.url);
     other.wait_for_status("healthy").await;
