@@ -20,7 +20,7 @@ use crate::service::{
     format,
     inbox::{
         Bound, Day, Inbox, Key, Parent, Partition, PartitionMarker, Policy, Range, Relation,
-        Settings, StoredPolicy,
+        Settings, StoredPolicy, Trigger,
     },
     plan::removal_at,
     postgres::{
@@ -119,7 +119,7 @@ pub(super) async fn plan(
         key: inbox.key.names(),
         bytes: source.bytes,
         consequences,
-        inherits_retention: predecessor.is_some_and(|it| it.policy().retention.is_some()),
+        inherits_retention: predecessor.is_some_and(Predecessor::has_retention),
         steps,
         ..AdoptionPlan::default()
     })
@@ -222,15 +222,21 @@ fn management_step(
     ));
     for partition in &table.partition_relations {
         // A default partition has no range, and stays the user's. A marker may have holds.
-        if partition.range().is_none() || partition.marker().is_some() {
+        let (Some(range), None) = (partition.range(), partition.marker()) else {
             continue;
-        }
+        };
         // A former inbox has lost the names of its partitions, and they may have been renamed.
-        let marker = if table.has_change_trigger(partition) {
+        let mut marker = if table.has_change_trigger(partition) {
             PartitionMarker::default()
         } else {
             PartitionMarker::of_users_partition()
         };
+        // After a restore without comments, only this trigger shows that there was a hold.
+        if partition.triggers.iter().any(Trigger::is_of_hold) {
+            marker
+                .holds
+                .extend(range.day().map(|day| (day, String::new())));
+        }
         statements.push(comments::set_marker_sql(&partition.name, &marker));
     }
     // A table from `create table … (like …)` has the roles in its comment, but not their grants.

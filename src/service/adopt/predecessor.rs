@@ -118,6 +118,10 @@ impl Predecessor {
         }
     }
 
+    pub(super) fn has_retention(&self) -> bool {
+        self.stored.policy.retention.is_some()
+    }
+
     pub(super) fn key(&self) -> &[Identifier] {
         &self.stored.key
     }

@@ -107,7 +107,7 @@ pub(super) async fn plan(
         bytes: source.bytes,
         consumer_change: warnings::consumer_change(&inbox),
         consequences,
-        inherits_retention: predecessor.is_some_and(|it| it.policy().retention.is_some()),
+        inherits_retention: predecessor.is_some_and(Predecessor::has_retention),
         watch: None,
         is_watched: false,
         forecast: Forecast::new(&switch.resulting_inbox(), source.bytes, &usage, server.now),

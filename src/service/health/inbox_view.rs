@@ -11,7 +11,7 @@ use super::{PartitionView, Problem, Status};
 use crate::clock;
 use crate::service::{
     format,
-    inbox::{Day, FilterProgress, Inbox, PartitionBy, Policy, QualifiedName, Stage},
+    inbox::{Day, FilterProgress, Inbox, Partition, PartitionBy, Policy, QualifiedName, Stage},
     plan::{Action, plan},
     postgres::catalog::statistics::StatisticsByTable,
     run::Observation,
@@ -137,12 +137,7 @@ impl InboxView {
             .attached()
             .map(|partition| PartitionView::new(partition, inbox, statistics, observation))
             .collect();
-        let holds = inbox
-            .partitions
-            .iter()
-            .filter_map(|partition| partition.marker.clone())
-            .flat_map(|marker| marker.holds)
-            .collect();
+        let holds = inbox.partitions.iter().flat_map(Partition::holds).collect();
 
         let mut view = Self {
             name: inbox.name().clone(),

@@ -153,10 +153,6 @@ impl PartitionView {
 
 /// Joins the reasons of a partition's holds. Returns `None` if it has no hold.
 fn reasons_for_hold(partition: &Partition) -> Option<String> {
-    let holds = &partition.marker.as_ref()?.holds;
-    if holds.is_empty() {
-        return None;
-    }
-    let reasons: Vec<&str> = holds.values().map(String::as_str).collect();
-    Some(reasons.join("; "))
+    let reasons: Vec<String> = partition.holds().into_values().collect();
+    (!reasons.is_empty()).then(|| reasons.join("; "))
 }

@@ -1,5 +1,7 @@
 //! The state of a partition, combined from the catalog and from what earlier runs recorded.
 
+use std::collections::BTreeMap;
+
 use chrono::{DateTime, Utc};
 use serde::{Deserialize, Serialize};
 
@@ -105,6 +107,15 @@ impl Partition {
     pub(crate) fn is_held(&self) -> bool {
         let marker = self.marker.as_ref();
         self.has_saved_rows || marker.is_some_and(|marker| !marker.holds.is_empty())
+    }
+
+    /// The held days with their reasons. A hold that has outlived its comment has no reason.
+    pub(crate) fn holds(&self) -> BTreeMap<Day, String> {
+        match (&self.marker, self.range.day()) {
+            (Some(marker), _) => marker.holds.clone(),
+            (None, Some(day)) if self.has_saved_rows => [(day, String::new())].into(),
+            (None, _) => BTreeMap::new(),
+        }
     }
 
     /// Whether the partition was detached and has lost inboxd's comment. A run neither attaches nor

@@ -179,6 +179,34 @@ async fn a_dump_has_the_saved_rows_and_its_restore_saves_further_ones() {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
+async fn after_a_restore_without_comments_an_adoption_keeps_the_policy_and_the_hold() {
+    for mode in [GUARDED, UUIDV7] {
+        let scenario = second_day(mode).await;
+        scenario.ok(HOLD).await;
+        scenario.app.execute(&delete(1)).await;
+        let dump = scenario.app.dump(&["--no-comments"]).await;
+
+        let scenario = scenario.in_new_database("").await;
+        scenario.app.psql(&dump).await.unwrap();
+        let problems = scenario.problems().await;
+        assert_eq!(problems, ["inbox: the table is not an inbox"]);
+        let adopt = scenario.inboxd(&["adopt", "--inbox=inbox", "--yes"]);
+        adopt.without_test_defaults().run().await.success();
+        scenario.app.execute(&delete(2)).await;
+        assert_eq!(scenario.deliver(3).await, Ok(0));
+        scenario.live_days(4).await;
+        assert_eq!(scenario.problems().await, [""; 0]);
+        assert!(!scenario.exists("inbox_2027_03_02").await);
+        assert_eq!(saved(&scenario).await[..2], [1, 2]);
+
+        scenario.ok(RELEASE).await;
+        assert_eq!(scenario.run().await.done("drop"), [FIRST_PARTITION]);
+        assert_eq!(objects_of_holds(&scenario).await, [""; 0]);
+    }
+}
+
+#[tokio::test]
 async fn only_those_who_may_read_the_partition_may_read_its_saved_rows() {
     let scenario = second_day(GUARDED).await;
     let roles = "create role reader login; create role writer login;
@@ -250,6 +278,8 @@ async fn a_hold_outlives_the_comment_on_its_partition() {
     assert_eq!(scenario.deliver(1).await, Ok(0));
     let replace = format!("comment on table {FIRST_PARTITION} is 'Ours'");
     scenario.app.execute(&replace).await;
+    let status = scenario.inboxd(&["status", "--json"]).run().await.json();
+    assert_eq!(status["inboxes"][0]["holds"][FIRST_DAY], "");
     scenario.live_days(1).await;
     scenario.follow_remedy().await;
     scenario.live_days(1).await;

@@ -18,6 +18,8 @@ const DELETE: u8 = 8;
 const UPDATE: u8 = 16;
 const TRUNCATE: u8 = 32;
 
+const HOLD: &str = "inboxd_hold";
+
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
 pub(crate) struct Trigger {
     pub(crate) name: Identifier,
@@ -64,7 +66,7 @@ impl Trigger {
     pub(crate) fn of_hold(names: &ObjectNames) -> Self {
         Self {
             has_condition: true,
-            ..Self::new("inboxd_hold", names.save_row(), ROW | DELETE)
+            ..Self::new(HOLD, names.save_row(), ROW | DELETE)
         }
     }
 
@@ -98,13 +100,14 @@ impl Trigger {
         )
     }
 
-    /// Whether the trigger is named like one that inboxd creates on the parent table, or for a hold.
+    pub(crate) fn is_of_hold(&self) -> bool {
+        self.name.0 == HOLD
+    }
+
+    /// Whether the trigger has one of inboxd's names for the parent table, or for a hold.
     pub(crate) fn has_our_name(&self) -> bool {
         let suffix = self.name.0.strip_prefix("inboxd_");
-        matches!(
-            suffix,
-            Some("guard" | "key" | "day" | "update" | "delete" | "hold")
-        )
+        matches!(suffix, Some("guard" | "key" | "day" | "update" | "delete")) || self.is_of_hold()
     }
 
     pub(crate) fn is_for_each_row(&self) -> bool {

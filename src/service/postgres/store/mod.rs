@@ -39,7 +39,7 @@ pub(crate) struct Store<'a> {
     session: &'a mut Session,
     role: Role,
     schema_owner: Identifier,
-    /// The last migration that the schema has had.
+    /// The last migration that the schema has had, or 0 if its comment is lost.
     version: i64,
 }
 

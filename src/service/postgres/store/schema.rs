@@ -90,8 +90,7 @@ impl ControlSchema {
 
     /// Whether no object is missing. All versions have the same tables and columns.
     pub(super) fn is_complete(&self) -> bool {
-        self.version.is_some()
-            && TABLES.iter().all(|table| self.has_table(table))
+        TABLES.iter().all(|table| self.has_table(table))
             && FUNCTIONS.iter().all(|name| self.functions.contains(*name))
     }
 
