@@ -8,7 +8,8 @@ begin
   -- These locks make a new hold or pause wait until this transaction ends.
   lock table {partition} in share update exclusive mode;
   perform pg_advisory_xact_lock_shared({pause_lock});
-  if (obj_description({partition_name}::regclass, 'pg_class') = {removable_comment}) is not true then
+  if (obj_description({partition_name}::regclass, 'pg_class') = {removable_comment}) is not true
+  then
     raise '% is on hold, or no longer managed by inboxd', {partition_name}::regclass;
   elsif exists (select from inboxd.pause where until > clock_timestamp()) then
     raise 'maintenance is paused';

@@ -109,8 +109,8 @@ async fn begin_saving(
     Ok(table.filter(|_| can_save))
 }
 
-/// Ends the hold on a day, restarts its `removal_delay`, and removes its saved rows. Returns the name
-/// of the inbox.
+/// Ends the hold on a day, restarts its `removal_delay`, and removes its saved rows. Returns the
+/// name of the inbox.
 pub(crate) async fn release(context: &Context, day: Day) -> Result<QualifiedName> {
     let (mut session, inbox) = context.open_inbox().await?;
     let name = inbox.name();

@@ -13,8 +13,8 @@ use crate::service::{
     run::{Observation, command::Command},
 };
 
-/// Returns up to three problems: for the partitions whose messages are gone, for those that are only
-/// detached, and for the held ones whose rows are not being saved.
+/// Returns up to three problems: for the partitions whose messages are gone, for those that are
+/// only detached, and for the held ones whose rows are not being saved.
 pub(super) fn problems(
     inbox: &Inbox,
     observation: &Observation,

@@ -249,9 +249,10 @@ fn remedy(defect: &Defect, inbox: &QualifiedName, inboxd: &Command) -> Option<St
             "If the table was renamed, restore its old name, or change the name in inboxd's \
              settings. To create the table with the default columns, run {}, with the same \
              --partition-by and --consumer-roles as before. If it needs other columns, create it \
-             yourself, and adopt it. Both commands keep its former policy. Do not unmanage a table that may be \
-             restored: that drops the inbox's functions, which a dump of the table alone needs. \
-             If the table was dropped for good, {UNCONFIGURE}, and run {unmanage}.",
+             yourself, and adopt it. Both commands keep its former policy. Do not unmanage a \
+             table that may be restored: that drops the inbox's functions, which a dump of the \
+             table alone needs. If the table was dropped for good, {UNCONFIGURE}, and run \
+             {unmanage}.",
             inboxd.with("init").with_inbox(inbox)
         ),
         Defect::NotManaged | Defect::OtherPartitionKey(_) => format!(

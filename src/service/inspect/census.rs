@@ -1,8 +1,8 @@
 //! Decides which tables are inboxes. A table is the inbox because a command has made it so, and the
 //! record in the schema `inboxd` remembers which table that is.
 //!
-//! Nothing else proves it: an archive or a copy can have the policy, the triggers and the partitions.
-//! Here, an inbox's *present days* are its partitions for today and later.
+//! Nothing else proves it: an archive or a copy can have the policy, the triggers and the
+//! partitions. Here, an inbox's *present days* are its partitions for today and later.
 
 use std::collections::{HashMap, HashSet};
 

@@ -52,8 +52,8 @@ pub(super) fn list(
     partitions
 }
 
-/// Notes the hold that saved rows prove, even if the partition has lost its comment, or has vanished
-/// together with its record.
+/// Notes the hold that saved rows prove, even if the partition has lost its comment, or has
+/// vanished together with its record.
 fn note_hold(partitions: &mut Vec<Partition>, saved: &SavedRows, names: &ObjectNames) {
     if !partitions.iter().any(|it| saved.belongs_to(it)) {
         partitions.push(Partition::gone(

@@ -63,8 +63,8 @@ fn restore_event(inbox: &Inbox) -> Event {
     Event::new(EventKind::Run, Some(inbox.name()), text)
 }
 
-/// Groups the tables by verb and inbox, as in `created a, b of inbox; dropped c of inbox`. `None` if
-/// no step has a verb.
+/// Groups the tables by verb and inbox, as in `created a, b of inbox; dropped c of inbox`. `None`
+/// if no step has a verb.
 pub(super) fn summarize(done: &[DoneStep]) -> Option<String> {
     let mut groups: Vec<(&str, &Step, Vec<&String>)> = Vec::new();
     for DoneStep { step, history } in done {

@@ -3,7 +3,7 @@
 use super::*;
 use crate::{adopt::TABLE, support::scenario::insert};
 
-/// An ordinary table with a row, in the place of an inbox with this mode. Returns the former policy.
+/// An ordinary table with a row, in place of an inbox with this mode. Returns the former policy.
 async fn recreated(mode: &str) -> (Scenario, Value) {
     let flags = [
         mode,

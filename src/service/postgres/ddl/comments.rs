@@ -57,8 +57,8 @@ pub(crate) fn replace_policy_sql(table: &Parent, stored: &StoredPolicy) -> Sql {
     replace_comment_sql(&table.name, table.range_column.as_ref(), old, &new)
 }
 
-/// Removes inboxd's lines from the comments of a table and of its partitions, so that it is no inbox
-/// any more. The statements fail if one of them has changed, for example through a new hold.
+/// Removes inboxd's lines from the comments of a table and of its partitions, so that it is no
+/// inbox any more. The statements fail if one of them has changed, for example through a new hold.
 pub(crate) fn remove_all_sql(table: &Parent) -> Vec<Sql> {
     let column = table.range_column.as_ref();
     let policy = remove_our_lines_sql(&table.name, column, table.policy_comment.as_deref());
