@@ -51,7 +51,8 @@ select
   sum(coalesce(scans, 0)) as scans,
   sum(coalesce(fetched, 0)) as fetched
 from tree
-join pg_class using (oid)
+-- `offset 0` makes the planner use the index, instead of reading the whole catalog for one table.
+cross join lateral (select relkind, reltuples from pg_class where oid = tree.oid offset 0) as class
 cross join lateral (
   select
     sum(pg_stat_get_numscans(indexrelid)) as scans,

@@ -7,6 +7,9 @@
 --
 -- Parts 1 and 2 find the tables and their relations. Part 3 has shared lookups. Parts 4 and 5
 -- describe the relations and the tables.
+--
+-- A run also reads single tables with the same plan. `offset 0` makes the planner use an index
+-- where it would otherwise read a whole catalog.
 with marked as materialized (
   select objoid as oid, objsubid
   from pg_description
@@ -86,7 +89,7 @@ member (oid, parent, purpose) as (
     where relname > (prefix || '_f')::name and relname < (prefix || '_m')::name
       and relnamespace = our_schema
       and substr(relname, length(prefix) + 1) ~ '^_(latest|filter(_[0-9]+)?|held_[0-9]+)$'
-    offset 0  -- makes the planner use the index on relname
+    offset 0
   ) as object
   union all
   -- A detached partition is recognized by inboxd's comment, or else by inboxd's trigger on it.
@@ -105,7 +108,8 @@ member (oid, parent, purpose) as (
 descendants as materialized (
   with recursive tree (oid, parent, purpose) as (
     select oid, parent, purpose from member
-    where purpose = 'partition' or purpose = 'guard' and oid in (select oid from marked)
+    where purpose = 'partition' or purpose = 'guard'
+      and strpos(obj_description(oid, 'pg_class'), 'Managed by inboxd') > 0
     union all
     select inhrelid, parent, purpose from tree join pg_inherits on inhparent = oid
     where purpose = 'partition'
@@ -144,8 +148,13 @@ attachments as materialized (
     'is_guard_disabled', (tgenabled <> 'A') is true
   ) order by tree.oid) as list
   from tree
-  join pg_class using (oid)
-  left join pg_trigger as guard on tgrelid = tree.oid and tgname = 'inboxd_guard'
+  cross join lateral (
+    select relnamespace, relname, relkind from pg_class where oid = tree.oid offset 0
+  ) as class
+  left join lateral (
+    select xmin, tgenabled from pg_trigger
+    where tgrelid = tree.oid and tgname = 'inboxd_guard' offset 0
+  ) as guard on true
   where relkind <> 'p'
   group by parent
 ),
@@ -243,7 +252,7 @@ own_constraints as (
 relations as materialized (
   select parent, purpose, json_agg(facts) as list
   from member
-  join pg_class using (oid)
+  join lateral (select * from pg_class where oid = member.oid offset 0) as pg_class using (oid)
   left join own_constraints using (oid)
   left join pg_inherits on inhrelid = oid
   cross join lateral (
