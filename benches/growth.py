@@ -247,15 +247,23 @@ def ended_clients_seconds() -> float:
     return usage.ru_utime + usage.ru_stime
 
 
-def measure_size(size: Size, options: argparse.Namespace) -> dict[str, list[Cost]]:
-    progress(size)
-    with private_server(options.folder) as server:
-        server.start(fsync="off", autovacuum="off", shared_buffers="256MB",
-                     max_locks_per_transaction=1024, checkpoint_timeout="1d")
-        site = Site(server, size)
-        site.create()
-        rounds = [site.measure_round() for _ in range(options.rounds)]
-    return {name: [costs[name] for costs in rounds] for name in rounds[0]}
+def measure_sizes(
+    sizes: list[Size], options: argparse.Namespace
+) -> dict[Size, dict[str, list[Cost]]]:
+    """Each round visits all sizes, because a shared machine's speed drifts within minutes."""
+    costs: dict[Size, dict[str, list[Cost]]] = {size: {} for size in sizes}
+    with contextlib.ExitStack() as servers:
+        sites = [Site(servers.enter_context(private_server(options.folder)), size)
+                 for size in costs]
+        for site in sites:
+            site.server.start(fsync="off", autovacuum="off", shared_buffers="256MB",
+                              max_locks_per_transaction=1024, checkpoint_timeout="1d")
+            site.create()
+        for _, site in product(range(options.rounds), sites):
+            progress(site.size)
+            for name, cost in site.measure_round().items():
+                costs[site.size].setdefault(name, []).append(cost)
+    return costs
 
 
 def measure(options: argparse.Namespace) -> Results:
@@ -266,8 +274,8 @@ def measure(options: argparse.Namespace) -> Results:
         "UUIDv7 partitions": {count: Size("message_id", count) for count in options.partitions},
         "inboxes": {count: Size("inbox_day", inboxes=count) for count in options.inboxes},
     }
-    measure_once = functools.cache(lambda size: measure_size(size, options))
-    return {name: {count: measure_once(sizes[count]) for count in sorted(sizes)}
+    costs = measure_sizes([size for sizes in series.values() for size in sizes.values()], options)
+    return {name: {count: costs[sizes[count]] for count in sorted(sizes)}
             for name, sizes in series.items()}
 
 
