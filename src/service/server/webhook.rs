@@ -64,8 +64,8 @@ struct PostLog {
     posted: Option<String>,
     /// True if `posted` is not yet recorded in the database.
     is_unsaved: bool,
-    /// The post that the database had at the last synchronisation. Empty if it had none.
-    stored: String,
+    /// The post in the database, or an empty text, at the last synchronisation. `None` before one.
+    stored: Option<String>,
     /// When the last post failed. `None` if it was delivered.
     failed_at: Option<Instant>,
     problem: watch::Sender<Option<Problem>>,
@@ -93,7 +93,7 @@ impl Webhook {
             // Assume this until the last post can be read, so that a restart is silent.
             posted: Some(Status::Healthy.to_string()),
             is_unsaved: false,
-            stored: Status::Healthy.to_string(),
+            stored: None,
             failed_at: None,
             problem: problem_sender,
         };
@@ -194,18 +194,17 @@ impl PostLog {
             && let Some(posted) = &self.posted
         {
             // A failed post must not replace one that the lock's next holder has delivered since.
-            let only_over = self.failed_at.map(|_| self.stored.as_str());
+            let only_over = self.failed_at.and(self.stored.as_deref());
             let save = webhooks::save_sql(id, posted, only_over);
             store.write(vec![save]).await?;
-            self.stored.clone_from(posted);
+            self.stored = Some(posted.clone());
             self.is_unsaved = false;
         } else {
-            self.stored = store.posted_status(id).await?.unwrap_or_default();
-            if !self.stored.is_empty() {
-                self.posted = Some(to_ascii(&self.stored));
-            } else if self.makes_first_post {
-                self.posted = None;
+            let stored = store.posted_status(id).await?;
+            if stored.is_some() || self.makes_first_post {
+                self.posted = stored.as_deref().map(to_ascii);
             }
+            self.stored = Some(stored.unwrap_or_default());
         }
 
         // This comes last: a process that took over without the last post could repeat it.

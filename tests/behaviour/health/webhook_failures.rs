@@ -111,8 +111,8 @@ fn serve(scenario: &Scenario, url: &str) -> Service {
 }
 
 /// A service whose posts go to `proxy` instead.
-fn serve_through(scenario: &Scenario, url: &str, proxy: &Endpoint) -> Service {
-    let program = scenario.inboxd(&["serve"]).config(&config(url));
+fn serve_through(scenario: &Scenario, role: &str, url: &str, proxy: &Endpoint) -> Service {
+    let program = scenario.inboxd_as(role, &["serve"]).config(&config(url));
     program
         .env("HTTP_PROXY", &proxy.url)
         .env("NO_PROXY", "example.org")
@@ -196,7 +196,7 @@ async fn a_post_that_fails_after_another_replica_has_delivered_it_is_not_repeate
     let scenario = Scenario::inbox().await;
     let endpoint = Endpoint::answering((200, &[])).await;
     let proxy = Endpoint::answering((200, &[])).await;
-    let cut_off = serve_through(&scenario, &endpoint.url, &proxy);
+    let cut_off = serve_through(&scenario, "postgres", &endpoint.url, &proxy);
     scenario.wait_for(HEALTHY_IS_POSTED).await;
     let other = serve(&scenario, &endpoint.url);
     other.wait_for_status("healthy").await;
@@ -205,10 +205,15 @@ async fn a_post_that_fails_after_another_replica_has_delivered_it_is_not_repeate
     proxy.fail();
     scenario.app.execute(BREAK).await;
     eventually("the post", async || proxy.received().get(1).cloned()).await;
-    // A post in progress does not take the lock again.
-    let end_lock = "select pg_terminate_backend(pid) from pg_locks
-        where locktype = 'advisory' and mode = 'ShareLock' and objsubid = 2";
-    scenario.admin.execute(end_lock).await;
+    // The replica can win the lock again when it renews its connection.
+    let end_lock =
+        "select pg_terminate_backend(pid) from pg_locks join pg_stat_activity using (pid)
+        where locktype = 'advisory' and mode = 'ShareLock' and usename = 'postgres'";
+    eventually("the other replica posts", async || {
+        scenario.admin.execute(end_lock).await;
+        endpoint.received().pop()
+    })
+    .await;
     scenario
         .wait_for("select from inboxd.webhooks where verdict ^@ 'failing'")
         .await;
@@ -392,7 +397,7 @@ async fn a_replica_that_is_cut_off_makes_the_other_post_only_once(outage: Durati
     let scenario = Scenario::inbox().await;
     let endpoint = Endpoint::answering((200, &[])).await;
     let proxy = Endpoint::answering((200, &[])).await;
-    let _cut_off = serve_through(&scenario, &endpoint.url, &proxy);
+    let _cut_off = serve_through(&scenario, "app", &endpoint.url, &proxy);
     scenario.wait_for(HEALTHY_IS_POSTED).await;
     let other = serve(&scenario, &endpoint.url);
     other.wait_for_status("healthy").await;
