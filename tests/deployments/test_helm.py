@@ -1,12 +1,14 @@
 """The chart, packaged as for a release, with its defaults and with values.yaml of this folder."""
 import json
+import os
 import re
+import unittest
 from pathlib import Path
 
 import yaml
 
-from support import (DEPLOY, REMOTE_HOST, VERSION, CommandFailed, DeploymentTest, Endpoint,
-                     Postgres, run)
+from support import (DEPLOY, NOBODY, NOT_ROOT, REMOTE_HOST, VERSION, CommandFailed, DeploymentTest,
+                     Endpoint, Postgres, run)
 
 CHART = DEPLOY / "helm/inboxd"
 VALUES = Path(__file__).with_name("values.yaml")
@@ -142,6 +144,45 @@ class Helm(DeploymentTest):
         service.wait_for(lambda: service.request("/databases/shard_1/healthz")[0] == 200)
         self.assertEqual(service.request("/databases/shard_2/healthz")[0], 503)
 
+    def pods_with_client_key(self):
+        """The pods of the service and the Job, with the example from the chart's values."""
+        example = re.findall(r"^#   (extraVolume.*)", (CHART / "values.yaml").read_text(), re.M)
+        self.path("example.yaml").write_text("\n".join(example))
+        objects = self.render("--values", self.path("example.yaml"))
+        return [pod_of(objects["Deployment", "inboxd"]), pod_of(objects["Job", "inboxd-init"])]
+
+    def test_a_client_key_is_mounted_for_the_group_of_the_pod_alone(self):
+        for pod in self.pods_with_client_key():
+            self.assertEqual(pod["securityContext"]["fsGroup"], 65532)
+            self.assertEqual(pod["volumes"][-1]["secret"]["defaultMode"], 0o440)
+
+    @unittest.skipUnless(os.geteuid() == 0, "a mounted key belongs to root")
+    def test_the_user_of_the_pod_logs_in_with_a_mounted_client_key(self):
+        _, pod = self.pods_with_client_key()
+        context, postgres = pod["securityContext"], Postgres(self)
+        postgres.create_roles()
+        for name in "server", "tls":
+            run("openssl", "req", "-x509", "-newkey=ed25519", "-nodes", "-subj=/CN=inboxd",
+                "-keyout", f"{name}.key", "-out", f"{name}.crt", cwd=self.folder, **NOT_ROOT)
+        self.path(f"data-{postgres.port}/pg_hba.conf").write_text(
+            "local all all trust\nhostssl all all all cert")
+        postgres.sql(f"""alter system set ssl_cert_file = '../server.crt';
+            alter system set ssl_key_file = '../server.key';
+            alter system set ssl_ca_file = '../tls.crt';
+            alter system set ssl = on; select pg_reload_conf()""")
+        postgres.wait_for(lambda: postgres.sql("show ssl") == "on")
+
+        # The kubelet gives a Secret's files to root, and to the fsGroup if there is one.
+        for name in "tls.crt", "tls.key":
+            os.chown(self.path(name), 0, context.get("fsGroup", 0))
+            self.path(name).chmod(pod["volumes"][-1]["secret"]["defaultMode"])
+        self.folder.chmod(0o755)
+        url = f"postgres://inboxd@{postgres.address}/postgres?sslcert=tls.crt&sslkey=tls.key"
+        command, environment = self.container(["init"], {"DATABASE_URL": url})
+        run(*command, env=environment, cwd=self.folder, user=context["runAsUser"], group=NOBODY,
+            extra_groups=[context["fsGroup"]])
+        self.assert_deduplicates(postgres)
+
     def test_the_chart_and_its_objects_are_valid(self):
         objects = []
         databases = json.dumps([{"name": "shard_1", "secret": "one"}])
@@ -214,6 +255,7 @@ class Helm(DeploymentTest):
             [sidecar] = values["sidecars"]
             self.assertEqual(pod["initContainers"], [sidecar | {"restartPolicy": "Always"}])
             self.assertNotIn("runAsUser", pod["securityContext"])
+            self.assertNotIn("fsGroup", pod["securityContext"])
             self.assertEqual(metadata["annotations"]["mesh"], mesh)
             self.assertEqual(metadata["labels"]["database"], "client")
 

@@ -40,4 +40,4 @@ affinity:
     requiredDuringSchedulingIgnoredDuringExecution: [{ topologyKey: kubernetes.io/hostname }]
 topologySpreadConstraints: [{ maxSkew: 1, topologyKey: zone, whenUnsatisfiable: ScheduleAnyway }]
 priorityClassName: services
-podSecurityContext: { runAsUser: null }
+podSecurityContext: { runAsUser: null, fsGroup: null }

@@ -95,6 +95,10 @@ prometheusRule:
 extraArgs: []
 extraEnv: []
 extraEnvFrom: []
+# Additional volumes. inboxd refuses a TLS client key that other users can read, so a Secret with
+# such a key needs the mode 0440. For `sslcert=/tls/tls.crt&sslkey=/tls/tls.key` in the URL, set:
+#   extraVolumes: [{ name: tls, secret: { secretName: inboxd-client, defaultMode: 0440 } }]
+#   extraVolumeMounts: [{ name: tls, mountPath: /tls, readOnly: true }]
 extraVolumes: []
 extraVolumeMounts: []
 # Additional containers, such as a database proxy. They start before inboxd and stop after it, which
@@ -117,6 +121,9 @@ podSecurityContext:
   runAsNonRoot: true
   # The id of the image's user "nonroot". On OpenShift, set this to null.
   runAsUser: 65532
+  # A Secret's files belong to root and to this group, through which inboxd reads a private key. On
+  # OpenShift, set this to null as well.
+  fsGroup: 65532
   seccompProfile: { type: RuntimeDefault }
 
 securityContext:
