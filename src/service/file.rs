@@ -1,8 +1,8 @@
-//! Reads the files that the operator names, up to a size that keeps a wrong path from using up the
-//! memory.
+//! Reads the files that the operator names. Each must be a regular file of a limited size, so that
+//! it can be read again, and a wrong path neither blocks the program nor uses up its memory.
 
 use std::{
-    fs::File,
+    fs::{self, File},
     io::{self, Read},
     path::Path,
 };
@@ -11,7 +11,11 @@ use std::{
 const MAX_MEBIBYTES: u64 = 1;
 
 pub(crate) fn read(path: &Path) -> io::Result<Vec<u8>> {
-    // A pipe or a device does not tell its size beforehand.
+    // This comes first, because opening a pipe waits for a writer.
+    if !fs::metadata(path)?.is_file() {
+        return Err(io::Error::other("it is not a regular file"));
+    }
+
     let max_bytes = MAX_MEBIBYTES << 20;
     let mut bytes = Vec::new();
     let mut start = File::open(path)?.take(max_bytes + 1);

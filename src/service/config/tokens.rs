@@ -3,6 +3,7 @@
 use std::{
     net::{Ipv4Addr, SocketAddr},
     path::PathBuf,
+    sync::atomic::{AtomicBool, Ordering},
 };
 
 use anyhow::{Context as _, Result, bail, ensure};
@@ -55,6 +56,8 @@ pub(crate) struct Token {
     pub(crate) name: String,
     pub(crate) may_change: bool,
     secret: Secret,
+    /// Whether the last request could read the secret, so that a failure is logged only once.
+    was_usable: AtomicBool,
 }
 
 enum Secret {
@@ -73,20 +76,31 @@ enum Access {
 impl Token {
     /// Reads the secret once, so that a bad one fails at startup and not in a request.
     fn new(name: String, access: Access, secret: Secret) -> Result<Self> {
-        let token = Self {
+        secret.read()?;
+        Ok(Self {
             name,
             may_change: access == Access::Admin,
             secret,
-        };
-        token.secret()?;
-        Ok(token)
+            was_usable: AtomicBool::new(true),
+        })
     }
 
-    /// Returns the current secret. Fails if its file is missing, or if the secret is too short.
+    /// Returns the current secret. Fails if its file cannot be read, or if it is too short.
     pub(crate) fn secret(&self) -> Result<SecretString> {
-        let text = match &self.secret {
-            Secret::Fixed(secret) => secret.expose_secret(),
-            Secret::File(path) => &file::read_text(path).context("cannot read the token's file")?,
+        let secret = self.secret.read();
+        let was_usable = self.was_usable.swap(secret.is_ok(), Ordering::Relaxed);
+        if was_usable && let Err(error) = &secret {
+            tracing::warn!(name = self.name, "a token is no longer accepted: {error:#}");
+        }
+        secret
+    }
+}
+
+impl Secret {
+    fn read(&self) -> Result<SecretString> {
+        let text = match self {
+            Self::Fixed(secret) => secret.expose_secret(),
+            Self::File(path) => &file::read_text(path).context("cannot read the token's file")?,
         };
         let text = text.trim();
         ensure!(

@@ -6,10 +6,11 @@ use serde_json::Value;
 
 use crate::{
     health::webhook::Receiver,
-    support::{Program, eventually, scenario::Scenario, succeeded},
+    support::{PATIENCE, Program, eventually, scenario::Scenario, succeeded},
 };
 
 const NEW_PARTITION: &str = "select from pg_class where relname = 'inbox_2027_03_09'";
+const NOT_REGULAR: &str = "not a regular file";
 
 /// An inbox whose owner needs a password, and a file with its URL.
 struct Site {
@@ -47,6 +48,13 @@ impl Site {
         let draft = self.file.with_extension("new");
         fs::write(&draft, self.url(password, database) + "\n").unwrap();
         fs::rename(draft, &self.file).unwrap();
+    }
+
+    /// Puts a pipe without a writer into the server's folder, in one step.
+    async fn place_pipe(&self, name: &str) -> PathBuf {
+        let script = format!("mkfifo -m 600 draft; mv draft {name}");
+        succeeded(self.scenario.shell(&script, &[]).await);
+        self.scenario.server.folder.join(name)
     }
 
     async fn rotate(&self, password: &str) {
@@ -114,6 +122,76 @@ async fn a_password_and_a_token_beside_a_mounted_configuration_file_can_be_rotat
     mount("second", "second-secret").await;
     assert_eq!(status("the-first-of-two-tokens").await, 401);
     assert_eq!(status("the-second-of-two-tokens").await, 200);
+}
+
+#[tokio::test]
+async fn a_pipe_a_device_or_a_directory_is_refused_as_a_url_a_token_or_a_configuration() {
+    let site = Site::new().await;
+    let folder = site.scenario.server.folder.clone();
+    for path in [site.place_pipe("pipe").await, "/dev/null".into(), folder] {
+        let url = format!("database.file = {path:?}");
+        let token = format!("http.read_tokens = [{{ name = 'ops', file = {path:?} }}]");
+        for program in [
+            site.inboxd(&["history"], &url),
+            site.with_file(&["serve"], &token),
+            site.with_file(&["history"], "").env("INBOXD_CONFIG", &path),
+        ] {
+            program.run().await.fails(1, NOT_REGULAR);
+        }
+    }
+}
+
+#[tokio::test]
+async fn a_service_whose_token_or_url_becomes_a_pipe_says_so_and_recovers() {
+    let site = Site::new().await;
+    let token = "the-token-in-a-file";
+    let file = site.scenario.server.folder.join("token");
+    fs::write(&file, token).unwrap();
+    let config = format!("http.admin_tokens = [{{ name = 'ops', file = {file:?} }}]");
+    let service = site.with_file(&["serve"], &config).without_token().start();
+    service.wait_for_listener().await;
+    let get_runs = async || {
+        let request = service.request("GET", "/v1/runs").bearer_auth(token);
+        request.timeout(PATIENCE).send().await.unwrap()
+    };
+
+    site.place_pipe("token").await;
+    assert_eq!(get_runs().await.status(), 401);
+    assert_eq!(get_runs().await.status(), 401);
+    let is_logged = async || service.log().contains(NOT_REGULAR).then_some(());
+    eventually("the cause is logged", is_logged).await;
+
+    fs::remove_file(&file).unwrap();
+    fs::write(&file, token).unwrap();
+    assert_eq!(get_runs().await.status(), 200);
+    let log = service.log();
+    assert_eq!(log.matches(NOT_REGULAR).count(), 1, "{log}");
+
+    site.place_pipe("url").await;
+    let error = get_runs().await.text().await.unwrap();
+    assert!(error.contains(NOT_REGULAR), "{error}");
+
+    site.write_url("first-secret", "postgres");
+    assert_eq!(get_runs().await.status(), 200);
+}
+
+#[tokio::test]
+async fn a_password_file_that_is_a_pipe_is_ignored_as_in_psql() {
+    let site = Site::new().await;
+    let pipe = site.place_pipe(".pgpass").await;
+    for (variable, path) in [
+        ("PGPASSFILE", &pipe),
+        ("HOME", &site.scenario.server.folder),
+    ] {
+        let history = || site.with_file(&["history"], "").env(variable, path);
+        site.write_url("first-secret", "postgres");
+        assert_eq!(history().run().await.success().stderr, "");
+
+        site.write_url("", "postgres");
+        let output = history().run().await;
+        output.fails(1, NOT_REGULAR);
+        output.fails(1, "password authentication failed");
+    }
 }
 
 #[tokio::test]

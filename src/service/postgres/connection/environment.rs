@@ -6,7 +6,12 @@
 //! variables under other names.
 
 use std::{
-    collections::BTreeMap, env, ffi::OsString, io, os::unix::process::CommandExt, path::PathBuf,
+    collections::BTreeMap,
+    env,
+    ffi::OsString,
+    fs, io,
+    os::unix::{fs::FileTypeExt, process::CommandExt},
+    path::PathBuf,
     process::Command,
 };
 
@@ -82,9 +87,18 @@ pub(crate) fn variables() -> BTreeMap<String, String> {
     visible.chain(restored.into_iter().flatten()).collect()
 }
 
+/// Whether sqlx would open a pipe in its search for a password, and so wait for a writer.
+pub(super) fn is_password_file_a_pipe() -> bool {
+    let given = env::var_os("PGPASSFILE").map(PathBuf::from);
+    let default = env::home_dir().map(|home| home.join(".pgpass"));
+    let mut files = given.iter().chain(&default).flat_map(fs::metadata);
+    files.any(|file| file.file_type().is_fifo())
+}
+
 /// The system's root certificates, without those that rustls cannot use.
 pub(crate) fn system_roots() -> Vec<CertificateDer<'static>> {
     let file = hidden(ROOT_FILE).map(PathBuf::from);
+    let file = file.filter(|file| file.is_file());
     let mut roots = load_certs_from_paths(file.as_deref(), None).certs;
     for folder in env::split_paths(&hidden(ROOT_FOLDERS).unwrap_or_default()) {
         roots.extend(load_certs_from_paths(None, Some(&folder)).certs);

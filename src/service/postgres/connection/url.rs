@@ -16,7 +16,7 @@ use sqlx::{
 };
 
 use self::parameters::Parameters;
-use super::tls_settings::TlsSettings;
+use super::{environment::is_password_file_a_pipe, tls_settings::TlsSettings};
 
 const DEFAULT_PORT: u16 = 5432;
 const DEFAULT_CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
@@ -67,14 +67,12 @@ impl ConnectionString {
         if host.is_socket() {
             options = options.socket(host.name_or_default_socket());
         }
-        if let Some(password) = &self.password {
-            options = options.password(password.expose_secret());
-        }
         // pgbouncer refuses `extra_float_digits`.
         Ok(options.extra_float_digits(None).disable_statement_logging())
     }
 
-    /// Builds a URL for one host, because sqlx reads `.pgpass` only when it parses a URL.
+    /// Builds a URL for one host, because sqlx reads `.pgpass` only when it parses a URL that has
+    /// no password.
     fn url_for_sqlx(&self, host: &Host) -> sqlx::Result<Url> {
         // In `.pgpass`, a socket is `localhost`.
         let host_name = if host.is_socket() {
@@ -89,6 +87,13 @@ impl ConnectionString {
             .append_pair("port", &host.port.to_string());
         if let Some(name) = self.database() {
             url.query_pairs_mut().append_pair("dbname", name);
+        }
+        if let Some(password) = &self.password {
+            url.query_pairs_mut()
+                .append_pair("password", password.expose_secret());
+        } else if is_password_file_a_pipe() {
+            tracing::warn!("PGPASSFILE or ~/.pgpass is not a regular file, so neither is read");
+            url.query_pairs_mut().append_pair("password", "");
         }
         url.query_pairs_mut().extend_pairs(&self.passed_to_sqlx);
         Ok(url)
