@@ -84,16 +84,21 @@ async fn a_fault_in_a_file_of_the_client_is_not_blamed_on_the_server() {
     server.stop();
     server.resume();
 
-    let unusable = "Check the PEM files";
     for (query, cause) in [
         ("sslmode=verify-full&sslrootcert=@", "given in sslrootcert"),
         // An unreadable file is no reason to connect without TLS.
         ("sslcert=@/missing&sslkey=@/old.key", "given in sslcert"),
         ("sslcert=@/old&sslkey=@/missing", "given in sslkey"),
-        ("sslmode=verify-full&sslrootcert=@/damaged", unusable),
+        (
+            "sslmode=verify-full&sslrootcert=@/damaged",
+            "no usable root",
+        ),
         ("sslrootcert=@/large", "limit of 1 MiB"),
         ("sslcert=@/large", "limit of 1 MiB"),
-        ("sslmode=require&sslcert=@/old&sslkey=@/old.key", unusable),
+        (
+            "sslmode=require&sslcert=@/old&sslkey=@/old.key",
+            "sslcert has no X.509 version 3",
+        ),
         (
             "sslmode=require&sslcert=@/alien&sslkey=@/alien.key",
             "a root that the server trusts",
@@ -118,6 +123,57 @@ async fn a_fault_in_a_file_of_the_client_is_not_blamed_on_the_server() {
 }
 
 #[tokio::test]
+async fn the_error_for_an_unusable_client_certificate_names_the_file_and_the_cause() {
+    let server = server_with(
+        "openssl req -x509 $key -subj /CN=client -keyout key -out client $signed $leaf
+         openssl pkey -in key -aes256 -passout pass:secret -out encrypted
+         openssl ec -in key -aes256 -passout pass:secret -out traditional
+         openssl pkey -in key -outform DER -out der
+         openssl x509 -in client -outform DER -out client.der
+         openssl genpkey -algorithm ec -pkeyopt ec_paramgen_curve:secp521r1 -out p521
+         chmod 600 encrypted traditional der p521
+         openssl req -x509 $key $server $signed $leaf $host",
+    );
+    let folder = server.folder.display();
+    for (certificate, key, cause) in [
+        ("client", "encrypted", "sslkey has no unencrypted key"),
+        ("client", "traditional", "sslkey has no unencrypted key"),
+        ("client", "der", "sslkey has no unencrypted key in PEM"),
+        ("client", "p521", "sslkey needs a key of type"),
+        ("client", "wrong.key", "sslkey has the key of another"),
+        ("client.der", "key", "sslcert has no X.509 version 3"),
+    ] {
+        let query = format!("sslcert={folder}/{certificate}&sslkey={folder}/{key}");
+        let database = database_at(&server, "localhost", &query);
+        let output = inboxd(&database, &["init"]).run().await;
+        output.fails(1, cause);
+        output.fails(1, "sslcertmode=disable");
+    }
+}
+
+#[tokio::test]
+async fn a_file_for_tls_that_is_not_a_regular_one_is_refused_without_a_wait() {
+    let server = server_with("mkfifo pipe; openssl req -x509 $key $server $signed $leaf $host");
+    let certificate = format!("sslcert={}/right", server.folder.display());
+    for path in [
+        server.folder.join("pipe"),
+        "/dev/null".into(),
+        server.folder.clone(),
+    ] {
+        for (query, variable, cause) in [
+            ("", "PGSSLROOTCERT", "not a regular file"),
+            ("", "PGSSLCERT", "not a regular file"),
+            (certificate.as_str(), "PGSSLKEY", "not a regular file"),
+            ("sslrootcert=system", "SSL_CERT_FILE", "trusted root"),
+        ] {
+            let database = database_at(&server, "localhost", query);
+            let init = inboxd(&database, &["init"]).env(variable, &path);
+            init.run().await.fails(1, cause);
+        }
+    }
+}
+
+#[tokio::test]
 async fn sslrootcert_system_trusts_the_roots_of_the_system_and_checks_the_host() {
     let server = server_with(
         "mkdir roots; cp right roots; openssl req -x509 $key $server $signed $leaf $host",
@@ -133,6 +189,22 @@ async fn sslrootcert_system_trusts_the_roots_of_the_system_and_checks_the_host()
         let output = init.run().await;
         assert_eq!(output.code, Some(code), "{host} {path}: {output:?}");
     }
+}
+
+#[tokio::test]
+async fn an_intermediate_certificate_of_the_system_is_trusted_only_together_with_its_root() {
+    let server = server_with(
+        "openssl req -x509 $key -subj /CN=middle -keyout middle.key -out middle $signed
+         cat middle right >chain; cat middle wrong >rootless; mkdir folder; cp middle folder
+         openssl req -x509 $key $server -CA middle -CAkey middle.key $leaf $host",
+    );
+    let database = database_at(&server, "localhost", "sslrootcert=system");
+    let init =
+        |variable, path| inboxd(&database, &["init"]).env(variable, server.folder.join(path));
+    for (variable, path) in [("SSL_CERT_FILE", "rootless"), ("SSL_CERT_DIR", "folder")] {
+        init(variable, path).run().await.fails(1, "self-signed");
+    }
+    init("SSL_CERT_FILE", "chain").run().await.success();
 }
 
 /// Returns the first bytes that a client sends over TLS, with the certificate in this folder.

@@ -21,9 +21,11 @@ const FILES: &str = r#"
     place certified client postgresql.crt; place certified client.key postgresql.key
     place keyless client postgresql.crt
     place revoking right root.crt
+    place damaged pgpass postgresql.crt; place damaged client.key postgresql.key
     printf '%s\n' 'local all all trust' 'host all postgres all trust' \
         'hostssl all encrypted all trust' 'hostnossl all plain all trust' \
-        'hostssl all certified all cert' 'host all protected all scram-sha-256' >data/pg_hba.conf"#;
+        'hostssl all certified all cert' 'host all protected all scram-sha-256' \
+        'hostssl all mixed all trust' 'hostnossl all mixed all scram-sha-256' >data/pg_hba.conf"#;
 
 /// Revokes the certificate `leaf`, in a file, a folder and a home folder.
 const REVOKE: &str = r#"
@@ -86,6 +88,10 @@ const WITH_USUAL_CERTIFICATE: Cases = &[
     ("certified HOME=@/keyless PGSSLKEY=@/client.key", Encrypted, ""),
     ("certified PGSSLCERT=@/client PGSSLKEY=@/open.key", Refused, "0600"),
     ("certified sslcert=@/client sslkey=@/client.key PGSSLKEY=@/open.key", Encrypted, ""),
+    ("mixed sslmode=allow PGPASSWORD=wrong", Encrypted, ""),
+    ("encrypted HOME=@/damaged", Refused, "sslcertmode=disable"),
+    ("postgres HOME=@/damaged sslmode=disable", Plain, ""),
+    ("postgres HOME=@/damaged sslmode=allow", Plain, ""),
     ("protected PGPASSWORD=secret", Encrypted, ""),
     ("protected PGPASSWORD= PGPASSFILE=@/pgpass", Encrypted, ""),
     ("protected password= PGPASSWORD=wrong PGPASSFILE=@/pgpass", Encrypted, ""),
@@ -112,7 +118,9 @@ const WITHOUT_TLS: Cases = &[
     ("postgres HOME=@/trusting", Plain, ""),
     ("postgres HOME=@/revoking", Plain, ""),
     ("postgres HOME=@/keyless", Plain, ""),
+    ("postgres HOME=@/damaged", Plain, ""),
     ("protected PGPASSWORD=wrong HOME=@/trusting", Refused, "password authentication"),
+    ("protected PGPASSWORD=wrong sslmode=allow", Refused, "password authentication"),
     ("postgres PGREQUIRESSL=1", Refused, "does not support TLS"),
     ("postgres PGREQUIRESSL=1 PGSSLMODE=prefer", Plain, ""),
 ];
@@ -122,9 +130,14 @@ const WITH_VERSION_1: Cases = &[
     ("postgres", Refused, "sslmode=disable"),
     ("postgres sslmode=require", Refused, "version 3"),
     ("postgres sslmode=disable", Plain, ""),
+    ("postgres sslmode=allow", Plain, ""),
+    ("encrypted sslmode=allow", Refused, "version 3"),
+    ("encrypted sslmode=allow", Refused, "pg_hba.conf"),
 ];
 
 const WITH_P_521: Cases = &[("postgres", Refused, "P-256")];
+
+const WITH_P_521_KEY_EXCHANGE: Cases = &[("postgres", Refused, "ssl_ecdh_curve")];
 
 /// Starts a server whose certificate has these flags.
 async fn start(flags: &str, settings: &[(&str, &str)]) -> Server {
@@ -132,7 +145,7 @@ async fn start(flags: &str, settings: &[(&str, &str)]) -> Server {
         "{FILES}; openssl req -x509 $key $server {flags} -out leaf; {REVOKE}; cat leaf"
     ));
     let roles = "create role encrypted login; create role plain login; create role certified login;
-        create role protected login password 'secret'";
+        create role protected login password 'secret'; create role mixed login password 'secret'";
     let admin = database_at(&server, "127.0.0.1", "sslmode=disable");
     admin.execute(roles).await;
     admin.pool.close().await;
@@ -203,6 +216,7 @@ async fn inboxd_never_connects_where_psql_refuses_nor_in_plain_text_where_psql_e
     let p_521 = format!("{USUAL} -pkeyopt ec_paramgen_curve:secp521r1");
     let intermediate = "-CA middle -CAkey middle.key $leaf $host";
     let tls_1_2 = [("ssl_max_protocol_version", "TLSv1.2")];
+    let p_521_key_exchange = [("ssl_ecdh_curve", "secp521r1")];
     let mut faults = Vec::new();
     for (flags, settings, cases) in [
         (USUAL, &[][..], WITH_USUAL_CERTIFICATE),
@@ -211,6 +225,7 @@ async fn inboxd_never_connects_where_psql_refuses_nor_in_plain_text_where_psql_e
         (intermediate, &[], WITH_INTERMEDIATE),
         (&format!("$signed {VERSION_1}"), &[], WITH_VERSION_1),
         (&p_521, &[], WITH_P_521),
+        (USUAL, &p_521_key_exchange, WITH_P_521_KEY_EXCHANGE),
     ] {
         let server = start(flags, settings).await;
         for &(case, expected, words) in cases {
@@ -225,6 +240,26 @@ async fn inboxd_never_connects_where_psql_refuses_nor_in_plain_text_where_psql_e
     assert!(faults.is_empty(), "{faults:#?}");
 }
 
+/// psql knows this parameter only from version 16 on, so its outcome is not compared.
+#[tokio::test]
+async fn sslcertmode_disable_neither_reads_nor_sends_a_client_certificate() {
+    let server = start(USUAL, &[]).await;
+    for (case, expected) in [
+        ("postgres HOME=@/damaged sslcertmode=disable", Encrypted),
+        ("postgres HOME=@/keyless PGSSLCERTMODE=disable", Encrypted),
+        ("postgres sslcert=@/missing sslcertmode=disable", Encrypted),
+        ("postgres sslmode=disable sslcertmode=disable", Plain),
+        ("certified HOME=@/certified sslcertmode=disable", Refused),
+        (
+            "certified HOME=@/certified PGSSLCERTMODE=disable sslcertmode=allow",
+            Encrypted,
+        ),
+    ] {
+        let (_, ours, error) = connect_both(&server, case).await;
+        assert_eq!(ours, expected, "{case}: {error}");
+    }
+}
+
 #[tokio::test]
 async fn each_mode_connects_as_psql_does_unless_a_handshake_fails() {
     let server = start(USUAL, &[]).await;
@@ -234,9 +269,7 @@ async fn each_mode_connects_as_psql_does_unless_a_handshake_fails() {
                 let case = format!("{user} sslmode={mode} sslrootcert={root}");
                 let (theirs, ours, error) = connect_both(&server, &case).await;
                 let expected = match (mode, root, user) {
-                    ("allow" | "prefer", "@/wrong", _) => Refused,
-                    // psql tries plain text first.
-                    ("allow", _, "postgres") => Encrypted,
+                    ("prefer", "@/wrong", _) => Refused,
                     _ => theirs,
                 };
                 assert_eq!(ours, expected, "{case}: {error}");

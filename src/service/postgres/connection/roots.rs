@@ -1,16 +1,16 @@
 //! Prepares root certificates for sqlx, which trusts every certificate that it is given.
 
 use base64::{Engine, prelude::BASE64_STANDARD};
-use rustls::pki_types::{CertificateDer, pem::PemObject};
+use rustls::pki_types::CertificateDer;
 use x509_cert::{Certificate, der::Decode};
 
 use crate::clock;
 
-/// The certificates of a PEM file that are valid now, and lead to a self-signed one in that file.
-pub(super) fn trusted_by_libpq(pem: &[u8]) -> Vec<CertificateDer<'static>> {
+/// The certificates of a store that are valid now, and lead to a self-signed one in that store.
+pub(super) fn trusted_by_libpq(store: Vec<CertificateDer<'_>>) -> Vec<CertificateDer<'_>> {
     let now = clock::now().timestamp().unsigned_abs();
     let mut candidates = Vec::new();
-    for der in CertificateDer::pem_slice_iter(pem).flatten() {
+    for der in store {
         if let Ok(certificate) = Certificate::from_der(&der)
             && let fields = certificate.tbs_certificate
             && fields.validity.not_before.to_unix_duration().as_secs() <= now

@@ -5,6 +5,11 @@
 
 use std::{env, fs, os::unix::fs::MetadataExt, path::PathBuf};
 
+use rustls::{
+    crypto::ring::sign::any_supported_type,
+    pki_types::{CertificateDer, PrivateKeyDer, pem::PemObject},
+    sign::CertifiedKey,
+};
 use sqlx::postgres::{PgConnectOptions, PgSslMode};
 
 use super::{environment::system_roots, roots};
@@ -13,12 +18,17 @@ use crate::service::{
     file,
 };
 
+const HOW_TO_DO_WITHOUT: &str = "To connect without a client certificate, set sslcertmode=disable";
+
 #[derive(Debug, Clone)]
 pub(super) struct TlsSettings {
     mode: PgSslMode,
+    /// For `sslmode=allow`, which continues as `prefer` if the server refuses plain text.
+    pub(super) tries_plain_text_first: bool,
     /// `None` for `sslrootcert=system`.
     roots: Option<TlsFile>,
-    certificate: TlsFile,
+    /// `None` for `sslcertmode=disable`.
+    certificate: Option<TlsFile>,
     key: TlsFile,
 }
 
@@ -51,10 +61,12 @@ impl TlsSettings {
             Some(path) => TlsFile::given_in(parameter, path),
             None => TlsFile::in_home(default),
         };
+        let may_send_certificate = get("sslcertmode") != Some("disable");
         Ok(Self {
             mode,
+            tries_plain_text_first: get("sslmode") == Some("allow"),
             roots: (!has_system_roots).then(|| file("sslrootcert", "root.crt")),
-            certificate: file("sslcert", "postgresql.crt"),
+            certificate: may_send_certificate.then(|| file("sslcert", "postgresql.crt")),
             key: file("sslkey", "postgresql.key"),
         })
     }
@@ -80,10 +92,11 @@ impl TlsSettings {
                 .ssl_root_cert_from_pem(pem)
                 .ssl_mode(PgSslMode::VerifyCa),
         };
-        if !self.certificate.is_default || self.certificate.path.exists() {
-            options = options
-                .ssl_client_cert_from_pem(self.certificate.read()?)
-                .ssl_client_key_from_pem(self.key.read_private()?);
+        if let Some(certificate) = &self.certificate
+            && (!certificate.is_default || certificate.path.exists())
+        {
+            options = add_client_certificate(options, certificate, &self.key)
+                .map_err(|error| error.with_hint(HOW_TO_DO_WITHOUT))?;
         }
         Ok(options)
     }
@@ -91,7 +104,8 @@ impl TlsSettings {
     /// The roots as PEM. `None` if the server is not verified.
     fn read_roots(&self) -> Result<Option<Vec<u8>>> {
         let Some(file) = &self.roots else {
-            return Ok(Some(roots::to_pem(&system_roots())));
+            let trusted = roots::trusted_by_libpq(system_roots());
+            return Ok(Some(roots::to_pem(&trusted)));
         };
         if !file.path.exists() {
             return match self.mode {
@@ -108,7 +122,10 @@ impl TlsSettings {
         if revoked.path.exists() {
             return Err(revoked.fault("is a revocation list, which inboxd does not support"));
         }
-        let trusted = roots::trusted_by_libpq(&file.read()?);
+        let store = CertificateDer::pem_slice_iter(&file.read()?)
+            .flatten()
+            .collect();
+        let trusted = roots::trusted_by_libpq(store);
         if trusted.is_empty() {
             return Err(file.fault("has no usable root").with_hint(
                 "Check the PEM files: this one needs an undamaged, self-signed certificate within \
@@ -116,6 +133,38 @@ impl TlsSettings {
             ));
         }
         Ok(Some(roots::to_pem(&trusted)))
+    }
+}
+
+/// Checks the two files as sqlx will, because its errors name neither the file nor the cause.
+fn add_client_certificate(
+    options: PgConnectOptions,
+    certificate: &TlsFile,
+    key: &TlsFile,
+) -> Result<PgConnectOptions> {
+    let certificate_pem = certificate.read()?;
+    let key_pem = key.read_private()?;
+
+    let Ok(key_der) = PrivateKeyDer::from_pem_slice(&key_pem) else {
+        return Err(key.fault(
+            "has no unencrypted key in PEM format. If the key is encrypted or in DER format, \
+             convert it with `openssl pkey`",
+        ));
+    };
+    let Ok(signer) = any_supported_type(&key_der) else {
+        return Err(
+            key.fault("needs a key of type RSA (2048 to 4096 bits), Ed25519, P-256 or P-384")
+        );
+    };
+    let chain: Result<_, _> = CertificateDer::pem_slice_iter(&certificate_pem).collect();
+    match chain.map(|chain| CertifiedKey::new(chain, signer).keys_match()) {
+        Ok(Ok(())) => Ok(options
+            .ssl_client_cert_from_pem(certificate_pem)
+            .ssl_client_key_from_pem(key_pem)),
+        Ok(Err(rustls::Error::InconsistentKeys(_))) => {
+            Err(key.fault("has the key of another certificate"))
+        }
+        _ => Err(certificate.fault("has no X.509 version 3 certificate in PEM format")),
     }
 }
 
@@ -149,8 +198,10 @@ impl TlsFile {
             file.mode() & forbidden == 0
         });
         if !is_private {
-            let hint = "Give it the permissions 0600, or 0640 if it belongs to root";
-            return Err(self.fault("is open to other users").with_hint(hint));
+            return Err(self.fault(
+                "is open to other users. Give it the permissions 0600, or 0640 if it belongs to \
+                 root",
+            ));
         }
         Ok(key)
     }

@@ -69,7 +69,7 @@ const LIMITED: [(&str, &[&str]); 8] = [
     ("channel_binding", &["disable", "prefer"]),
     ("gssencmode", &["disable", "prefer"]),
     ("sslnegotiation", &["postgres"]),
-    ("sslcertmode", &["allow"]),
+    ("sslcertmode", &["allow", "disable"]),
     ("sslsni", &["1"]),
     ("ssl_min_protocol_version", &["TLSv1", "TLSv1.1", "TLSv1.2"]),
     ("ssl_max_protocol_version", &["TLSv1.3"]),
