@@ -1,5 +1,6 @@
 -- revoke_all: revokes all privileges on the given objects from every role but the owner, including
--- those that came from `alter default privileges`.
+-- those that came from `alter default privileges`. It spares a schema that is not empty, which
+-- `create schema if not exists` has found instead of creating it.
 do $body$
 declare
   granted record;
@@ -15,7 +16,11 @@ begin
       from pg_proc where oid = to_regprocedure({function})
       union all
       select 'schema', quote_ident(nspname), nspowner, nspacl
-      from pg_namespace where nspname = {schema}
+      from pg_namespace where nspname = {schema} and not exists (
+        select from pg_depend
+        where refclassid = 'pg_namespace'::regclass and refobjid = pg_namespace.oid
+          and deptype = 'n'
+      )
     ) as object (kind, name, owner, acl), aclexplode(acl)
     where grantee <> owner
   loop

@@ -153,8 +153,7 @@ async fn the_schema_to_which_a_partition_was_moved_is_neither_opened_nor_closed(
     change(&scenario, swap).await;
 
     for (role, expected) in [("analyst", true), ("newcomer", false)] {
-        let usage = format!("select has_schema_privilege('{role}', 'legal', 'usage')");
-        assert_eq!(scenario.admin.value::<bool>(&usage).await, expected);
+        assert_eq!(may_use(&scenario, role, "legal").await, expected);
     }
 }
 
@@ -172,4 +171,88 @@ async fn a_dump_that_was_restored_during_a_pause_keeps_the_readers_of_another_in
     change(&scenario, "revoke select on inbox from analyst").await;
     assert!(!may_read(&scenario, "analyst", &partition()).await);
     assert!(may_read(&scenario, "analyst", HISTORY).await);
+}
+
+async fn may_use(scenario: &Scenario, role: &str, schema: &str) -> bool {
+    let usage = format!("select has_schema_privilege('{role}', '{schema}', 'usage')");
+    scenario.admin.value(&usage).await
+}
+
+#[tokio::test]
+async fn a_schema_with_an_object_of_the_application_is_not_closed() {
+    let scenario = Scenario::empty().await;
+    scenario.admin.execute("create role analyst").await;
+    scenario.app.execute("create schema billing").await;
+    let init = [
+        "init",
+        "--inbox=billing.inbox",
+        "--partition-schema=public",
+        "--ahead=1",
+    ];
+    scenario.ok(&init).await;
+
+    for (kind, definition) in [
+        ("table orders", "(id int)"),
+        ("function total()", "returns int return 1"),
+        ("type mood", "as enum ('calm')"),
+        ("sequence numbers", ""),
+        ("extension citext", ""),
+    ] {
+        scenario
+            .app
+            .execute(&format!("create {kind} {definition}"))
+            .await;
+        change(
+            &scenario,
+            "grant select on billing.inbox to public, analyst",
+        )
+        .await;
+        change(
+            &scenario,
+            "revoke select on billing.inbox from public, analyst",
+        )
+        .await;
+
+        let users = "select from pg_namespace, aclexplode(nspacl)
+            where nspname = 'public' and privilege_type = 'USAGE'
+              and grantee in (0, 'analyst'::regrole)";
+        assert_eq!(attempt(&scenario.app, users).await, Ok(2), "{kind}");
+        scenario.app.execute(&format!("drop {kind}")).await;
+    }
+    assert_eq!(scenario.run().await.steps(), [""; 0]);
+    assert_eq!(scenario.problems().await, [""; 0]);
+}
+
+#[tokio::test]
+async fn a_schema_with_every_kind_of_object_that_inboxd_creates_is_closed() {
+    let scenario = Scenario::inbox_with(&[
+        "--ahead=1",
+        "--retention=1d",
+        "--removal-delay=0s",
+        "--on-expiry=keep",
+        "--keep-while=topic = 'open'",
+    ])
+    .await;
+    scenario.live_days(3).await;
+    assert!(!scenario.is_attached(&partition()).await);
+    scenario.ok(&["hold", "2027-03-03"]).await;
+
+    scenario.admin.execute("create role analyst").await;
+    change(&scenario, "grant select on inbox to analyst").await;
+    assert!(may_use(&scenario, "analyst", "inboxd_partitions").await);
+    change(&scenario, "revoke select on inbox from analyst").await;
+    assert!(!may_use(&scenario, "analyst", "inboxd_partitions").await);
+}
+
+#[tokio::test]
+async fn the_script_of_init_does_not_close_a_schema_that_somebody_has_created_meanwhile() {
+    let scenario = Scenario::empty().await;
+    let script = scenario
+        .ok(&["init", "--dry-run", "--partition-schema=shop"])
+        .await;
+    let shop = "create schema shop; create table shop.orders (id int);
+        grant usage on schema shop to public";
+    scenario.app.execute(shop).await;
+    scenario.app.psql(&script.stdout).await.unwrap();
+    assert!(may_use(&scenario, "public", "shop").await);
 }
