@@ -4,6 +4,7 @@
 use std::iter::zip;
 
 use chrono::{DateTime, TimeDelta, Utc};
+use serde_json::json;
 
 use super::{Problem, ProblemKind};
 use crate::service::{
@@ -24,11 +25,16 @@ pub(super) fn problems(
     inboxd: &Command,
 ) -> Vec<Problem> {
     let now = observation.now;
+    let stricter = stricter_configuration_problem(inbox, inboxd);
+    let ignored = ignored_variables_problem(inbox, &observation.scope, inboxd);
+    let mismatch = match (stricter, ignored) {
+        // A variable with another `keep_while` causes both, because it may keep more or less.
+        (Some(stricter), Some(ignored)) => Some(ignored.detail(stricter.detail)),
+        (stricter, ignored) => stricter.or(ignored),
+    };
     let problems = [
         unknown_retention_problem(inbox, inboxd),
-        stricter_configuration_problem(inbox, inboxd)
-            .or_else(|| ignored_variables_problem(inbox, &observation.scope, inboxd))
-            .or_else(|| laxer_configuration_problem(inbox, applied?, now, inboxd)),
+        mismatch.or_else(|| laxer_configuration_problem(inbox, applied?, now, inboxd)),
         loosened_policy_problem(inbox, now, inboxd),
     ];
     problems.into_iter().flatten().collect()
@@ -99,6 +105,7 @@ fn ignored_variables_problem(inbox: &Inbox, scope: &Scope, inboxd: &Command) -> 
     let wanted = scope.wanted_for(inbox.name());
     let allowed = scope.settings_for(inbox.name()).apply_to(inbox.policy());
     let ignored = laxer_values(&wanted, &allowed)?;
+    let kept = Safeguards::of_policy(&allowed).beyond(&wanted.apply_to(&allowed));
 
     let summary = "an environment variable is ignored, because the inbox would keep less data";
     let problem = Problem::warning(ProblemKind::PolicyMismatch, summary)
@@ -108,11 +115,10 @@ fn ignored_variables_problem(inbox: &Inbox, scope: &Scope, inboxd: &Command) -> 
             wanted.pending_change(&allowed)?
         ))
         .remedy(format!(
-            "If the stored policy is correct, remove the variable and restart inboxd. If the \
-             variable is correct, store its value with {}, or in all inboxes of the database with \
-             {}.",
-            policy_command(inbox, &ignored, inboxd),
-            with_values(inboxd.with("policy --all"), &ignored)
+            "If the stored policy is correct, give the inbox {} in the configuration file, and \
+             restart inboxd. If this inbox should keep less, run {}.",
+            describe_section(inbox, &kept, inboxd),
+            policy_command(inbox, &ignored, inboxd)
         ));
     Some(problem)
 }
@@ -249,12 +255,23 @@ fn describe_first_removal(inbox: &Inbox, now: DateTime<Utc>) -> Option<String> {
     ))
 }
 
-/// Returns the `inboxd policy` command that stores these values.
-fn policy_command(inbox: &Inbox, values: &Safeguards, inboxd: &Command) -> Command {
-    with_values(inboxd.with("policy").with_inbox(inbox.name()), values)
+/// Describes the section of the configuration file that gives only this inbox these values.
+fn describe_section(inbox: &Inbox, values: &Safeguards, inboxd: &Command) -> String {
+    let header = match &inboxd.database {
+        Some(name) => format!("databases.{name}.inbox"),
+        None => "inbox".into(),
+    };
+    // TOML reads a string that is quoted as in JSON.
+    let mut lines = vec![format!("`table = {}`", json!(inbox.name()))];
+    for (name, value) in arguments(values) {
+        lines.extend(value.map(|value| format!("`{name} = {}`", json!(value))));
+    }
+    format!("a section `[[{header}]]` with {}", lines.join(" and "))
 }
 
-fn with_values(mut command: Command, values: &Safeguards) -> Command {
+/// Returns the `inboxd policy` command that stores these values.
+fn policy_command(inbox: &Inbox, values: &Safeguards, inboxd: &Command) -> Command {
+    let mut command = inboxd.with("policy").with_inbox(inbox.name());
     for (name, value) in arguments(values) {
         if let Some(value) = value {
             command = command.with_option(&name.replace('_', "-"), &value);

@@ -7,15 +7,17 @@ use crate::service::{format, inbox::QualifiedName, postgres::Database};
 /// A command line. It is displayed in backticks. `--config` is added only when the text is printed.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Command {
+    /// The name of its section `[databases.NAME]`. `None` for the database of `DATABASE_URL`.
+    pub(crate) database: Option<String>,
     arguments: Vec<String>,
 }
 
 impl Command {
     /// Returns the start of every command for this database, such as `inboxd --database orders`.
     pub(crate) fn for_database(database: &Database) -> Self {
-        match &database.name {
-            Some(name) => Self::default().with("--database").with(name),
-            None => Self::default(),
+        Self {
+            database: database.name.clone(),
+            arguments: Vec::new(),
         }
     }
 
@@ -51,7 +53,11 @@ impl Command {
 
     /// The command without backticks, for a script.
     pub(crate) fn line(&self) -> String {
-        format!("inboxd {}", self.arguments.join(" "))
+        let arguments = self.arguments.join(" ");
+        match &self.database {
+            Some(name) => format!("inboxd --database {name} {arguments}"),
+            None => format!("inboxd {arguments}"),
+        }
     }
 }
 

@@ -59,7 +59,7 @@ async fn no_safeguard_is_loosened_until_the_command_of_the_warning_is_run() {
         ("INBOXD_REMOVAL_DELAY", "1h"),
         ("INBOXD_ON_EXPIRY", "drop"),
     ];
-    for (mode, choice) in [(GUARDED, "--inbox public.inbox"), (UUIDV7, "--all")] {
+    for mode in [GUARDED, UUIDV7] {
         let scenario = Scenario::inbox_with(&[mode, "--on-expiry=keep", "--ahead=1"]).await;
         scenario.ok(&["init", "--inbox=mail", "--ahead=1"]).await;
         let before = policy(&scenario, "inbox").await;
@@ -74,10 +74,11 @@ async fn no_safeguard_is_loosened_until_the_command_of_the_warning_is_run() {
         let shown = run(&scenario, "policy", &variables).await;
         assert!(!shown.stdout.contains("will override"), "{shown:?}");
 
-        let command = format!("policy {choice} --retention 2d --removal-delay 1h --on-expiry drop");
+        let command =
+            "policy --inbox public.inbox --retention 2d --removal-delay 1h --on-expiry drop";
         let status = run(&scenario, "status", &variables).await.stdout;
         assert!(status.contains(&format!("`inboxd {command}`")), "{status}");
-        run(&scenario, &command, &variables).await.success();
+        run(&scenario, command, &variables).await.success();
         let status = run(&scenario, "status --inbox=inbox", &variables).await;
         assert!(!status.stdout.contains(IGNORED), "{status:?}");
     }
@@ -151,4 +152,43 @@ async fn the_only_inbox_a_new_one_and_the_one_of_inboxd_table_follow_the_variabl
 
     run(&scenario, "run", WEEK).await;
     assert_eq!(retention("mail").await, "7days");
+}
+
+#[tokio::test]
+async fn the_remedy_names_one_inbox_and_the_section_that_ends_the_warning() {
+    let scenario = Scenario::inbox_with(&["--ahead=1"]).await;
+    let init = [
+        "init",
+        "--inbox=\"Audit\"",
+        "--ahead=1",
+        "--retention=90d",
+        "--removal-delay=3d",
+        "--on-expiry=keep",
+        "--keep-while=\"topic\" = 'open'",
+    ];
+    scenario.ok(&init).await;
+    let status = async |config: &str| {
+        let program = scenario
+            .inboxd(&["status", "--json", "--inbox=\"Audit\""])
+            .env("INBOXD_RETENTION", "14d")
+            .env("INBOXD_REMOVAL_DELAY", "1d")
+            .env("INBOXD_ON_EXPIRY", "drop")
+            .env("INBOXD_KEEP_WHILE", "false");
+        let status = program.config(config).run().await.json();
+        status.pointer("/databases/shop").unwrap_or(&status).clone()
+    };
+
+    let named = "[databases.shop]\nvariable = 'DATABASE_URL'\n";
+    for (config, header) in [("", "[[inbox]]"), (named, "[[databases.shop.inbox]]")] {
+        let warning = status(config).await;
+        let remedy = warning["problems"][0]["remedy"].as_str().unwrap();
+        assert!(!remedy.contains("--all"), "{remedy}");
+
+        let quoted = remedy.split('`').skip(1).step_by(2);
+        let section = Vec::from_iter(quoted.filter(|text| !text.starts_with("inboxd ")));
+        assert_eq!(section[0], header);
+        let cured = status(&format!("{config}{}", section.join("\n"))).await;
+        assert_eq!(cured["status"], "healthy", "{cured}");
+        assert_eq!(cured["inboxes"][0]["pending_change"], Value::Null);
+    }
 }
