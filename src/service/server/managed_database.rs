@@ -214,11 +214,24 @@ impl Workers {
     }
 }
 
-/// Removes the history from a snapshot, and the values of messages that its errors may quote.
+/// Removes the history from a snapshot, the reasons for its pause and its holds, and the values of
+/// messages that its errors may quote.
 fn hide_records(snapshot: &mut Snapshot) {
     snapshot.events.clear();
     for problem in &mut snapshot.problems {
         problem.hide_values();
+    }
+    if let Some(pause) = &mut snapshot.paused {
+        for problem in &mut snapshot.problems {
+            problem.hide_reason(&pause.reason);
+        }
+        pause.reason.clear();
+    }
+    for inbox in &mut snapshot.inboxes {
+        let of_partitions = inbox.partitions.iter_mut().flat_map(|it| &mut it.hold);
+        for reason in inbox.holds.values_mut().chain(of_partitions) {
+            reason.clear();
+        }
     }
     if let Some(run) = &mut snapshot.last_run {
         run.error = run.error.as_ref().map(Error::without_values);

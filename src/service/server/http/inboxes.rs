@@ -45,7 +45,8 @@ impl RequestBody for Settings {
 
 /// Returns the result of the latest health check: the health status, problems and inboxes.
 ///
-/// Without a token, `events` is empty, and errors that can quote a stored value lack their text.
+/// Without a token, `events` and the reasons for holds and pauses are empty, and errors that can
+/// quote a stored value lack their text.
 #[utoipa::path(get, path = "/v1/status", responses((status = 200, body = Snapshot)))]
 pub(super) async fn status(database: Authorized) -> ApiResult<Json<Arc<Snapshot>>> {
     Ok(Json(database.snapshot().await?))

@@ -50,13 +50,18 @@ pub(super) async fn plan(
         )));
     }
 
-    let plan = database
+    let mut plan = database
         .execute(preview::preview(
             &database.context,
             &database.cron,
             Some(days),
         ))
         .await?;
+    if database.is_anonymous
+        && let Some(pause) = &mut plan.paused
+    {
+        pause.reason.clear();
+    }
     Ok(Json(plan))
 }
 

@@ -119,6 +119,32 @@ async fn an_error_that_quotes_a_row_is_shown_only_with_a_token() {
 }
 
 #[tokio::test]
+async fn the_reasons_for_a_hold_and_a_pause_are_shown_only_with_a_token() {
+    let scenario = Scenario::inbox_with(&["--ahead=1"]).await;
+    scenario
+        .ok(&["hold", "2027-03-01", "--reason=lawsuit"])
+        .await;
+    let reason = "--reason=merger\n\nafter the merger";
+    scenario.ok(&["pause", "--for=3d", reason]).await;
+    // A problem gives the pause as the cause of a missing partition.
+    scenario.skip_days(1);
+    let [open, protected] = serve_both(&scenario).await;
+
+    let responses = read_everything(&protected, READ_TOKEN).await;
+    let of_hold = ["/inbox?name=inbox", "/v1/inboxes/{name}/partitions"].into();
+    assert!(paths_with(&responses, "lawsuit").is_superset(&of_hold));
+    assert!(paths_with(&responses, "merger").contains("/v1/plan"));
+    assert!(paths_with(&responses, "Maintenance is paused: merger").contains("/v1/status"));
+
+    let responses = read_everything(&open, "").await;
+    assert_eq!(paths_with(&responses, "lawsuit"), [].into());
+    assert_eq!(paths_with(&responses, "merger"), [].into());
+    let status = get(&open, "/v1/status").await;
+    assert_eq!(status["inboxes"][0]["holds"], json!({ "2027-03-01": "" }));
+    assert_eq!(status["paused"]["reason"], "");
+}
+
+#[tokio::test]
 async fn an_error_that_concerns_no_row_is_shown_without_a_token() {
     let scenario = Scenario::inbox().await;
     let program = scenario.inboxd_as("stranger", &["serve"]).without_token();
