@@ -6,7 +6,7 @@ use uuid::Uuid;
 
 use crate::service::{
     error::{Error, ErrorKind, Result},
-    format,
+    health::problem_with_former_policy,
     inbox::{
         Day, Defect, GuardDefect, Identifier, Inbox, Parent, Partition, Policy, QualifiedName,
         Scope, Settings, StoredPolicy,
@@ -18,7 +18,7 @@ use crate::service::{
         retries, run_lock, steps,
         store::{self, inboxes},
     },
-    run::{Context, control_schema},
+    run::{Context, command::Command, control_schema},
 };
 
 /// How often a script is repeated if it does not get its lock.
@@ -110,7 +110,7 @@ pub(crate) async fn plan(session: &mut Session, context: &Context) -> Result<Vec
     // A configured table that does not exist yet is among the unusable ones.
     for table in &found.unusable_tables {
         if scope.named_tables().contains(&table.name) {
-            require_missing(table)?;
+            require_missing(table, &context)?;
             let settings = scope.settings_for(&table.name);
             let mut inbox = describe_new_inbox(session, table, &settings, today).await?;
             schemas::choose(session, &mut inbox, &settings, &partition_prefixes(&setups)).await?;
@@ -227,20 +227,21 @@ fn consumer_grants_sql(inbox: &Inbox, scope: &Scope) -> Vec<Script> {
     scripts
 }
 
-/// `init` creates a table only if it does not exist. Any other table needs an adoption.
-fn require_missing(table: &UnusableTable) -> Result<()> {
+/// `init` creates a table only if it does not exist, and if no inbox has had its name. Any other
+/// table needs an adoption.
+fn require_missing(table: &UnusableTable, context: &Context) -> Result<()> {
     let UnusableTable { name, defect, .. } = table;
-    if *defect == Defect::NoTable {
-        return Ok(());
-    }
-    let hint = if defect.is_other_version() {
-        "Run `inboxd status` to see the remedy".into()
-    } else {
-        format!(
-            "To check whether the table can be converted into an inbox, run \
-             `inboxd adopt --dry-run {}`",
-            format::inbox_flag(name)
-        )
+    let inboxd = Command::for_database(&context.database);
+    let hint = match defect {
+        Defect::NoTable => return Ok(()),
+        Defect::Renamed(_) => problem_with_former_policy(table, &inboxd)
+            .remedy
+            .unwrap_or_default(),
+        _ if defect.is_other_version() => "Run `inboxd status` to see the remedy".into(),
+        _ => format!(
+            "To check whether the table can be converted into an inbox, run {}",
+            inboxd.with("adopt --dry-run").with_inbox(name)
+        ),
     };
     Err(Error::refused(format!("{name}: {defect}"), hint))
 }

@@ -1,8 +1,8 @@
 //! `inboxd unmanage`: stops maintaining an inbox. Duplicates are still refused. Once the partitions
 //! are used up, the last one takes all new messages, except that a UUIDv7 inbox rejects them.
 //!
-//! The command also gives up a table that only looks like an inbox. If the inbox was dropped, it
-//! drops the objects that the inbox has left.
+//! The command also gives up a table that only looks like an inbox, or the former name of a renamed
+//! inbox. If the inbox was dropped, it drops the objects that the inbox has left.
 
 use chrono::{DateTime, Utc};
 use serde::Serialize;
@@ -12,7 +12,7 @@ use crate::service::{
     adopt::adopt_again,
     error::{Error, Result},
     format,
-    inbox::{Defect, Inbox, Likeness, Parent, QualifiedName, Stage},
+    inbox::{Inbox, Parent, QualifiedName, Stage},
     inspect::UnusableTable,
     plan::Action,
     postgres::{
@@ -96,8 +96,8 @@ pub(crate) async fn unmanage(context: &Context) -> Result<Unmanaged> {
     Ok(unmanaged)
 }
 
-/// Ends the report of a table that is gone or is not an inbox, and drops what a former inbox of
-/// this name has left. `None` if there was nothing to do.
+/// Ends the report of a table that is gone or is not an inbox, frees its name, and drops what a
+/// former inbox of this name has left. `None` if there was nothing to do.
 async fn clean_up(
     session: &mut Session,
     context: &Context,
@@ -111,18 +111,21 @@ async fn clean_up(
     };
 
     // The report ends first, so that an obstacle to the drop cannot keep the status failing.
-    let is_reported = unusable.is_some();
+    let mut records = forget_former_name_sql(session, context, name).await?;
+    let is_known = unusable.is_some() || !records.is_empty();
     if let Some(unusable) = unusable {
-        let mut records = forget_sql(session, context, unusable).await?;
-        records.push(event_sql(context, &unmanaged));
+        records.extend(unusable.record.iter().map(|it| inboxes::delete_sql(it.id)));
         if let Some(table) = table.as_ref().filter(|table| table.has_our_comments()) {
             let comments = comments::remove_all_sql(table);
             session.execute_as(&table.owner, comments).await?;
         }
+    }
+    if is_known {
+        records.push(event_sql(context, &unmanaged));
         store::write(session, records).await?;
     }
     if table.as_ref().is_some_and(Parent::uses_our_objects) {
-        return Ok(is_reported.then_some(unmanaged));
+        return Ok(is_known.then_some(unmanaged));
     }
 
     unmanaged.dropped = leftovers::drop_all(session, name)
@@ -132,31 +135,24 @@ async fn clean_up(
     // The registration keeps a second consumer away from a table that still takes inserts.
     let had_consumer = table.is_none() && store.delete_consumer(name).await?;
     if unmanaged.dropped.is_empty() {
-        return Ok((is_reported || had_consumer).then_some(unmanaged));
+        return Ok((is_known || had_consumer).then_some(unmanaged));
     }
     let event = context.event_sql(Some(name), format!("drop the objects that {name} has left"));
     store.write(vec![event]).await?;
     Ok(Some(unmanaged))
 }
 
-/// The statements that delete the record with a table's name, and that make a renamed inbox forget
-/// that name.
-async fn forget_sql(
+/// The statements that make the renamed inboxes forget that they have had this name.
+async fn forget_former_name_sql(
     session: &mut Session,
     context: &Context,
-    table: &UnusableTable,
+    name: &QualifiedName,
 ) -> Result<Vec<Sql>> {
-    let record = table.record.iter();
-    let mut statements: Vec<Sql> = record.map(|it| inboxes::delete_sql(it.id)).collect();
-    if matches!(
-        table.defect,
-        Defect::Lookalike(Likeness::FormerName(_) | Likeness::PresentDays)
-    ) {
-        let all_inboxes = context.clone().limited_to(None);
-        for mut inbox in all_inboxes.observe(session).await?.inboxes {
-            if inbox.former_names.remove(&table.name) {
-                statements.push(inboxes::save_sql(&inbox));
-            }
+    let mut statements = Vec::new();
+    let all_inboxes = context.clone().limited_to(None);
+    for mut inbox in all_inboxes.observe(session).await?.inboxes {
+        if inbox.former_names.remove(name) {
+            statements.push(inboxes::save_sql(&inbox));
         }
     }
     Ok(statements)

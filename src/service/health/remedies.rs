@@ -77,7 +77,7 @@ fn severity_and_kind(defect: &Defect) -> (Status, Kind) {
     use Status::{Failing, Warning};
 
     match defect {
-        Defect::NoTable => (Failing, Kind::MissingTable),
+        Defect::NoTable | Defect::Renamed(_) => (Failing, Kind::MissingTable),
         Defect::Lookalike(Likeness::Copy) => (Warning, Kind::UnusableTable),
         Defect::NotManaged
         | Defect::Lookalike(_)
@@ -116,9 +116,10 @@ fn severity_and_kind(defect: &Defect) -> (Status, Kind) {
 /// Returns what the defect means for messages or maintenance. It becomes the detail of the problem.
 fn consequence(defect: &Defect) -> String {
     let text = match defect {
-        Defect::NoTable | Defect::RenamedDayColumn(_) | Defect::ExhaustedSequences(_) => {
-            "Inserts fail."
-        }
+        Defect::NoTable
+        | Defect::Renamed(_)
+        | Defect::RenamedDayColumn(_)
+        | Defect::ExhaustedSequences(_) => "Inserts fail.",
         Defect::NotManaged
         | Defect::Unreadable(_)
         | Defect::OtherPartitionKey(_)
@@ -246,14 +247,17 @@ fn remedy(defect: &Defect, inbox: &QualifiedName, inboxd: &Command) -> Option<St
     let unmanage = inboxd.with("unmanage").with_inbox(inbox);
     let remedy = match defect {
         Defect::NoTable => format!(
-            "If the table was renamed, restore its old name, or change the name in inboxd's \
-             settings. To create the table with the default columns, run {}, with the same \
-             --partition-by and --consumer-roles as before. If it needs other columns, create it \
-             yourself, and adopt it. Both commands keep its former policy. Do not unmanage a \
-             table that may be restored: that drops the inbox's functions, which a dump of the \
-             table alone needs. If the table was dropped for good, {UNCONFIGURE}, and run \
-             {unmanage}.",
+            "To create the table with the default columns, run {}, with the same --partition-by \
+             and --consumer-roles as before. If it needs other columns, create it yourself, and \
+             adopt it. Both commands keep its former policy. Do not unmanage a table that may be \
+             restored: that drops the inbox's functions, which a dump of the table alone needs. \
+             If the table was dropped for good, {UNCONFIGURE}, and run {unmanage}.",
             inboxd.with("init").with_inbox(inbox)
+        ),
+        Defect::Renamed(renamed) => format!(
+            "Use the name {renamed} in inboxd's settings and in the consumers, or restore its old \
+             name. A new inbox named {inbox} would accept the messages in {renamed} again. If you \
+             want one nevertheless, first give up the name with {unmanage}."
         ),
         Defect::NotManaged | Defect::OtherPartitionKey(_) => format!(
             "Correct inboxd's settings, or run {} to check whether the table can be converted into \
@@ -369,6 +373,30 @@ fn remedy(defect: &Defect, inbox: &QualifiedName, inboxd: &Command) -> Option<St
         | Defect::WrongIdentity(_) => return None,
     };
     Some(remedy)
+}
+
+/// Warns of the copies that `create table … (like … including all)` makes. They share one problem
+/// with one remedy, because an application may make a copy for each of its tenants.
+pub(super) fn keyless_copies_problem(
+    copies: &[QualifiedName],
+    inboxd: &Command,
+) -> Option<Problem> {
+    let first = copies.first()?;
+    let summary = "the table is a copy of an inbox, and has no unique key";
+    let problem = Problem::warning(Kind::UnusableTable, summary)
+        .detail(format!(
+            "Duplicates are accepted in {}. A copy has the inbox's default for inbox_day, but \
+             neither its guard trigger nor the unique keys of its partitions.",
+            format::list(copies)
+        ))
+        .remedy(format!(
+            "If consumers use {first}, add a unique key on its message key, without inbox_day. If \
+             it is partitioned by inbox_day, rename it instead, create an inbox with {}, and \
+             insert the rows there. For a copy that no consumer uses, end this warning with `{}`.",
+            inboxd.with("init").with_inbox(first),
+            remedy_sql::drop_day_default(first)
+        ));
+    Some(problem.concerning(copies.to_vec()))
 }
 
 /// Returns the way back from a table that Citus manages. Citus copies the rows into a new table,

@@ -64,6 +64,7 @@ pub(super) struct Evidence {
 ///     put the start of its retention in the future.
 /// 11. A test of the inbox or its disk fails, but messages keep being committed.
 /// 12. Inserts are slow, because the duplicate filter is far behind or overfull.
+/// 13. A copy of an inbox has no unique key.
 pub(super) fn judge(evidence: &Evidence, inboxd: &Command) -> Vec<Problem> {
     let observation = &evidence.observation;
     let mut problems = Vec::new();
@@ -77,6 +78,8 @@ pub(super) fn judge(evidence: &Evidence, inboxd: &Command) -> Vec<Problem> {
         }
     }
 
+    let copies = &observation.keyless_copies;
+    problems.extend(remedies::keyless_copies_problem(copies, inboxd));
     problems.extend(failed_run_problem(evidence, &problems));
     problems.extend(no_inbox_problem(observation, inboxd));
     problems.extend(wrong_clock_problem(observation));

@@ -13,6 +13,8 @@ pub(crate) enum Defect {
     // With one of these defects, the table cannot be used as an inbox, and inboxd leaves it alone.
     #[error("the table does not exist")]
     NoTable,
+    #[error("the table does not exist, because the inbox was renamed to {0}")]
+    Renamed(QualifiedName),
     #[error("the table is not an inbox")]
     NotManaged,
     #[error("the table is not an inbox, but {0}")]
@@ -118,6 +120,7 @@ impl Defect {
             Self::MissingKey { .. } | Self::BeforeTriggers(_) | Self::Rules(_) => true,
 
             Self::NoTable
+            | Self::Renamed(_)
             | Self::NotManaged
             | Self::Lookalike(_)
             | Self::Unreadable(_)

@@ -1,6 +1,6 @@
 //! Lists the inboxes of a database, and the tables that are expected to be inboxes but are not.
 
-use std::collections::HashSet;
+use std::collections::{HashMap, HashSet};
 
 use chrono::{DateTime, Utc};
 use uuid::Uuid;
@@ -25,6 +25,8 @@ pub(crate) struct Candidates {
     pub(crate) publications: Vec<Publication>,
     /// The tables whose facts could not be parsed.
     pub(crate) unreadable: Vec<UnusableTable>,
+    /// The tables that use an inbox's default for `inbox_day`, and accept duplicates.
+    pub(crate) keyless_copies: Vec<QualifiedName>,
 }
 
 impl Candidates {
@@ -46,6 +48,8 @@ pub(crate) struct Discovered {
     /// Sorted by name.
     pub(crate) inboxes: Vec<Inbox>,
     pub(crate) unusable_tables: Vec<UnusableTable>,
+    /// Those of [`Candidates::keyless_copies`] that are in neither of the lists above.
+    pub(crate) keyless_copies: Vec<QualifiedName>,
     /// The partitions that other tables have taken from inboxes while they were present days.
     pub(crate) taken_days: Vec<PartitionRow>,
     /// The records whose inbox is gone, and whose name belongs to another inbox now.
@@ -104,6 +108,7 @@ pub(crate) fn discover(
         unusable_tables: candidates.unreadable,
         ..Discovered::default()
     };
+    let mut new_names = HashMap::new();
     for (table, record) in census.inboxes {
         let name = table.name.clone();
         let id = match &record {
@@ -114,13 +119,14 @@ pub(crate) fn discover(
         let rows = remembered.partitions.remove(&id).unwrap_or_default();
         let configured = Safeguards::of_settings(&scope.settings_for(&name));
         let (detached, is_recorded) = (&candidates.detached, record.is_some());
-        let names = record.iter().flat_map(Record::names);
+        let names: Vec<_> = record.iter().flat_map(Record::names).cloned().collect();
+        new_names.extend(names.iter().map(|old| (old.clone(), name.clone())));
         match assemble_inbox(table, stored, configured, detached, rows, is_recorded, now) {
             Ok(inbox) => found.inboxes.push(Inbox {
                 doubled: remembered.doubled.remove(&id).unwrap_or_default(),
                 former_names: names
+                    .into_iter()
                     .filter(|it| !inbox_names.contains(it))
-                    .cloned()
                     .collect(),
                 ..inbox
             }),
@@ -141,18 +147,24 @@ pub(crate) fn discover(
         .partition(|stored| inbox_names.contains(&stored.table));
     found.superseded_records = superseded.iter().map(|stored| stored.id).collect();
     let expected = named.iter().filter(|name| !inbox_names.contains(name));
-    found.add_other_tables(census.others, expected.collect(), &missing);
+    found.add_other_tables(census.others, expected.collect(), &missing, &new_names);
+
+    let mut listed = inbox_names;
+    listed.extend(found.unusable_tables.iter().map(|it| it.name.clone()));
+    found.keyless_copies = candidates.keyless_copies;
+    found.keyless_copies.retain(|copy| !listed.contains(copy));
     found
 }
 
 impl Discovered {
     /// Adds the tables that are no inboxes, although they look like one, are `named`, or have a
-    /// record in `missing`.
+    /// record in `missing`. `new_names` has the present name for each name that an inbox has had.
     fn add_other_tables(
         &mut self,
         others: Vec<OtherTable>,
         named: Vec<&QualifiedName>,
         missing: &[StoredPolicy],
+        new_names: &HashMap<QualifiedName, QualifiedName>,
     ) {
         let mut expected = named;
         expected.extend(missing.iter().map(|stored| &stored.table));
@@ -164,7 +176,10 @@ impl Discovered {
             defects.extend(defect.map(|defect| (other.table.name, defect)));
             self.taken_days.extend(other.taken_days);
         }
-        defects.extend(expected.into_iter().map(|it| (it.clone(), Defect::NoTable)));
+        for name in expected {
+            let renamed = new_names.get(name).cloned().map(Defect::Renamed);
+            defects.push((name.clone(), renamed.unwrap_or(Defect::NoTable)));
+        }
 
         for (name, defect) in defects {
             if self.unusable_tables.iter().all(|table| table.name != name) {

@@ -233,6 +233,11 @@ fn grant_missing_access(
     Some(statement)
 }
 
+/// Returns the statement after which a copy of an inbox no longer calls that inbox's function.
+pub(crate) fn drop_day_default(copy: &QualifiedName) -> Sql {
+    sql!("alter table {copy} alter inbox_day drop default", copy)
+}
+
 /// Returns the statements that remove a setting from its role or database.
 fn reset_setting(setting: &SessionSetting) -> Sql {
     let scope = match (&setting.role, &setting.database) {

@@ -43,6 +43,7 @@ pub(crate) struct Observation {
     pub(crate) scope: Scope,
     pub(crate) inboxes: Vec<Inbox>,
     pub(crate) unusable_tables: Vec<UnusableTable>,
+    pub(crate) keyless_copies: Vec<QualifiedName>,
     /// See [`Discovered`] for these two. They are not limited to the scope.
     pub(crate) taken_days: Vec<PartitionRow>,
     pub(crate) superseded_records: Vec<Uuid>,
@@ -108,6 +109,7 @@ impl Metadata {
         let Discovered {
             mut inboxes,
             mut unusable_tables,
+            mut keyless_copies,
             taken_days,
             superseded_records,
         } = discover(
@@ -120,6 +122,7 @@ impl Metadata {
         let scope = with_policies(scope, &inboxes, &unusable_tables);
         inboxes.retain(|inbox| scope.includes(inbox.name()));
         unusable_tables.retain(|table| scope.includes(&table.name));
+        keyless_copies.retain(|copy| scope.includes(copy));
 
         let mut store = Store::open(session).await?;
         let pause = store.pause().await?;
@@ -141,6 +144,7 @@ impl Metadata {
             scope,
             inboxes,
             unusable_tables,
+            keyless_copies,
             taken_days,
             superseded_records,
             schedule_interval: None,

@@ -175,6 +175,8 @@ async fn an_ordinary_table_in_the_place_of_the_inbox_is_failing_until_it_is_unma
         ["inbox: the table is not an inbox, but has a former name of the inbox public.old"]
     );
     scenario.ok(&["unmanage", "--inbox=inbox"]).await;
+    let key = "alter table inbox add unique (message_id)";
+    scenario.app.execute(key).await;
     assert_eq!(scenario.problems().await, [""; 0]);
 }
 

@@ -207,9 +207,9 @@ async fn what_can_lose_or_double_messages_is_failing_until_the_remedy_is_followe
     database
         .execute("alter table inbox rename to inbox_old")
         .await;
-    let problem = views
-        .agree("failing", Some("inbox: the table does not exist"))
-        .await;
+    let title = "inbox: the table does not exist, because the inbox was renamed to \
+        public.inbox_old";
+    let problem = views.agree("failing", Some(title)).await;
     assert!(
         problem["remedy"]
             .as_str()

@@ -3,7 +3,9 @@
 
 mod archives;
 mod copies;
+mod former_names;
 mod inheritance;
+mod keyless_copies;
 mod names;
 mod new_parents;
 mod unmanage;

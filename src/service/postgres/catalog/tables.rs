@@ -11,7 +11,7 @@ use crate::service::{
     postgres::{Session, sql, sql_file},
 };
 
-/// The combined result of `tables.sql`, `publications.sql`, `roles.sql` and `sequences.sql`.
+/// The combined result of the queries in [`read_tables`].
 #[derive(Deserialize)]
 struct Rows {
     /// Each is parsed separately, so that one table cannot hide the others.
@@ -20,6 +20,7 @@ struct Rows {
     publications: Vec<Publication>,
     roles: Vec<(u32, RoleFacts)>,
     exhausted_sequences: Vec<(u32, QualifiedName)>,
+    keyless_copies: Vec<QualifiedName>,
 }
 
 /// A row of `unvalidated.sql`.
@@ -89,7 +90,9 @@ pub(crate) async fn unvalidated(session: &mut Session, table: &Parent) -> Result
 /// Returns a cheap fingerprint of the catalog, which changes when the result of [`tables`] does.
 pub(crate) async fn version(session: &mut Session, names: &[QualifiedName]) -> Result<Value> {
     let query = sql!(
-        "select ({version}), (select sum(hashtext(used::text)) from ({sequences}) as used)",
+        "select ({version}), (select sum(hashtext(used::text)) from ({sequences}) as used),
+           (select sum(hashtext(name)) from ({copies}) as copy)",
+        copies = sql!(sql_file!("catalog/keyless_copies")),
         version = sql!(sql_file!("catalog/version")),
         sequences = sql!(sql_file!("catalog/sequences")),
     );
@@ -108,12 +111,14 @@ async fn read_tables(
            array(select to_json(publication) from ({publications}) as publication) as publications,
            array(select json_build_array(parent, role) from ({roles}) as role where {all}) as roles,
            array(select json_build_array(parent, name) from ({sequences}) as used
-             where {all} and is_exhausted) as exhausted_sequences
+             where {all} and is_exhausted) as exhausted_sequences,
+           array(select name from ({copies}) as copy where {all}) as keyless_copies
          from ({tables}) as tables",
         tables = sql!(sql_file!("catalog/tables")),
         publications = sql!(sql_file!("catalog/publications")),
         roles = sql!(sql_file!("catalog/roles")),
         sequences = sql!(sql_file!("catalog/sequences")),
+        copies = sql!(sql_file!("catalog/keyless_copies")),
         all = sql!("current_setting('inboxd.only_names') = 'off'"),
     );
     // The extent is a setting, so that a session has to plan the query only once.
@@ -152,6 +157,7 @@ impl Rows {
             unreadable,
             detached: self.detached,
             publications: self.publications,
+            keyless_copies: self.keyless_copies,
         }
     }
 }
@@ -178,6 +184,7 @@ mod tests {
         let rows = json!({
             "tables": [{ "name": "public.inbox", "oid": null }],
             "detached": [], "publications": [], "roles": [], "exhausted_sequences": [],
+            "keyless_copies": [],
         });
         let found = Rows::deserialize(rows).unwrap().into_candidates();
         assert_eq!(found.unreadable[0].name, QualifiedName::default_inbox());
