@@ -1,5 +1,6 @@
 -- names_in_use: finds another table that already uses the names that an inbox needs in the schema
 -- for partitions. Objects left behind by a dropped inbox are no conflict, because they are reused.
+-- Its saved rows are, because only an inbox that has their partition may get them.
 --
 --   set inboxd."table" = 'public.inbox';  -- the inbox, which need not exist yet
 --   set inboxd.schema = 'inboxd_partitions';
@@ -40,6 +41,11 @@ users as materialized (
   where relkind in ('r', 'p') and starts_with(relname, inbox) and (
     substr(relname, length(inbox) + 1) = '_adopted'
     or substr(relname, length(inbox) + 1) ~ '^(_[0-9]+){3}$' and relispartition
+    or substr(relname, length(inbox) + 1) ~ '^_held_[0-9]{8}$' and not exists (
+      select from pg_inherits as link join pg_class as partition on partition.oid = link.inhrelid
+      where link.inhparent = own and partition.relnamespace = schema
+        and starts_with(partition.relname, inbox || '_')
+    )
   )
 )
 select format('%s.%I', relnamespace::regnamespace, relname) as name

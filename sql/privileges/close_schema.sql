@@ -13,14 +13,14 @@ begin
     except
     select classoid, objoid from pg_description
     where objsubid = 0 and description ~ 'Managed by inboxd'
-    -- The function of keep_while and a kept partition have no marker, so their names decide.
+    -- The function of keep_while and a kept table have no marker, so their names decide.
     except
     select tableoid, oid from pg_proc
     where pronamespace = closed and proname ~ '^keep_while_[0-9a-f]+$'
     except
     select pg_class.tableoid, pg_class.oid
     from pg_class
-    cross join substring(relname from '^(.+)_(?:[0-9]+_[0-9]+_[0-9]+|adopted)$') as prefix
+    cross join substring(relname from '^(.+)_(?:[0-9]+_[0-9]+_[0-9]+|adopted|held_[0-9]+)$') as prefix
     join pg_proc on pronamespace = closed and proname = (prefix || '_note_change')::name
     where relnamespace = closed
   ) and not exists (

@@ -233,7 +233,7 @@ impl From<sqlx::Error> for Error {
             // sqlx's own message would leak a character of the password, so it is replaced.
             sqlx::Error::Configuration(_) => Self::new(
                 ErrorKind::Refused,
-                "the database driver cannot use the password or the TLS client key",
+                "the database driver cannot use the password",
             ),
             // The server has sent no error, so this counts as a failure of the connection.
             other => Self::new(ErrorKind::Unreachable, other.to_string()),

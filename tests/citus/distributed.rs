@@ -70,7 +70,8 @@ async fn the_commands_work_on_a_distributed_inbox() {
         .await;
     assert_eq!(cluster.deliver_to_all(id).await, Ok(1));
 
-    cluster.ok(&["hold", "2027-03-01", "--reason=audit"]).await;
+    let hold = cluster.ok(&["hold", "2027-03-01", "--reason=audit"]).await;
+    assert!(hold.stdout.contains("is not saved"), "{hold:?}");
     cluster.make_first_partition_due().await;
     assert_eq!(cluster.run().await.done("drop"), [""; 0]);
     cluster.ok(&["release", "2027-03-01"]).await;

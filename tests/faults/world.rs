@@ -240,7 +240,8 @@ impl World {
             output.stdout.trim(),
             output.stderr.trim()
         ));
-        if output.code == Some(0) {
+        // A hold that cannot begin to save rows fails, but keeps its partition.
+        if output.code == Some(0) || output.stderr.contains("is kept, but") {
             self.held = (command == "hold").then_some(partition);
         }
     }

@@ -20,7 +20,7 @@ use crate::service::{
     format,
     inbox::{
         Bound, Day, Inbox, Key, Parent, Partition, PartitionMarker, Policy, Range, Relation,
-        Settings, StoredPolicy, Trigger,
+        SavedRows, Settings, StoredPolicy, Trigger,
     },
     plan::removal_at,
     postgres::{
@@ -75,6 +75,10 @@ pub(super) async fn plan(
     let mut inbox = describe_partitioned(request, table.clone(), key, predecessor, server.now);
     if let Some(owner) = &standing.owner_of_functions {
         report.add((!standing.is_lookalike).then(|| refusals::explain_shared_functions(owner)));
+        inbox.parent.objects = None;
+    }
+    // A new tenant from a template can have the functions of a former one, but not its saved rows.
+    if table.partition_relations.is_empty() && SavedRows::of_inbox(table).next().is_some() {
         inbox.parent.objects = None;
     }
     if let Some(predecessor) = predecessor {

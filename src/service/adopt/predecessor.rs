@@ -221,11 +221,12 @@ impl Predecessor {
         statements
     }
 
-    /// Gives the saved rows of a replaced inbox the names under which `inbox` looks for them.
+    /// Gives the saved rows of the partitions that `inbox` has taken the names that it looks for.
     pub(super) fn hand_over_saved_rows_sql(&self, inbox: &Inbox) -> Vec<Sql> {
         let names = inbox.object_names();
         let saved_rows = self.replaced.iter().flat_map(SavedRows::of_inbox);
         saved_rows
+            .filter(|saved| inbox.parent.has_partition_of(saved.day))
             .filter(|saved| saved.table != names.saved_rows(saved.day))
             .map(|saved| rename_table_sql(&saved.table, &names.saved_rows(saved.day)))
             .collect()

@@ -310,14 +310,15 @@ fn explain_undo(name: &QualifiedName, report: &Report) -> String {
 }
 
 fn explain_undone(name: &QualifiedName, undone: &Undone) -> String {
+    let saved_rows = texts::saved_rows_left(&undone.saved_rows);
     if !undone.has_changed {
-        return format!("{name} is not an inbox, so there is no adoption to undo.");
+        return format!("{name} is not an inbox, so there is no adoption to undo.{saved_rows}");
     }
 
     let mut text = format!(
         "{name} is an ordinary table. inboxd no longer removes its old rows, so start your \
          cleanup job again. If the database has no other inbox, stop `inboxd serve`. See \
-         docs/adopting.md for details."
+         docs/adopting.md for details.{saved_rows}"
     );
     if !undone.differences.is_empty() {
         text += "\nYou have accepted these differences:";

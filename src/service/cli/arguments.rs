@@ -166,14 +166,23 @@ pub(super) enum Command {
     /// Keep a partition beyond the retention period.
     ///
     /// This retention hold lasts until you release it. Until then, a copy of each row that leaves
-    /// the partition is kept too, as when a message is delivered again and moves to today's.
+    /// the partition is kept too, as when a message is delivered again and moves to today's. If
+    /// inboxd cannot begin to save those rows, the command fails, but the partition is kept.
     #[command(after_help = "Example:
   inboxd hold 2026-12-21 --reason \"audit of the December orders\"")]
-    Hold(OnDay),
+    Hold {
+        #[command(flatten)]
+        day: OnDay,
+
+        /// How long inserts may be blocked while inboxd waits for the partition's lock, instead of
+        /// `schedule.lock_timeout`. Choose a value that is longer than your longest transaction.
+        #[arg(long, value_name = "DURATION", value_parser = parse_lock_timeout)]
+        lock_timeout: Option<Duration>,
+    },
     /// Release the retention hold on a partition.
     ///
-    /// The saved copies of its rows are dropped. The partition is removed as usual after it has
-    /// expired.
+    /// No further rows are saved. The partition and its saved rows are removed as usual after it
+    /// has expired.
     Release(OnDay),
     /// Acknowledge a problem, so that it is no longer reported.
     ///
@@ -549,7 +558,10 @@ impl Command {
             Self::Status { inbox } | Self::Partitions { inbox } | Self::History { inbox, .. } => {
                 inbox.clone()
             }
-            Self::Hold(OnDay { choice, .. })
+            Self::Hold {
+                day: OnDay { choice, .. },
+                ..
+            }
             | Self::Release(OnDay { choice, .. })
             | Self::Acknowledge(Acknowledge { choice, .. })
             | Self::Policy(Policy { choice, .. })

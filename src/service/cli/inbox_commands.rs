@@ -59,7 +59,9 @@ async fn execute_command(arguments: &Arguments, cron: &Cron, context: &Context) 
         Command::Status { .. } => show_status(context).await,
         Command::Partitions { .. } => show_partitions(context).await,
         Command::History { limit, .. } => show_history(context, *limit).await,
-        Command::Hold(options) => hold_day(context, &options.partition).await,
+        Command::Hold { day, lock_timeout } => {
+            hold_day(context, &day.partition, *lock_timeout).await
+        }
         Command::Release(options) => release_day(context, &options.partition).await,
         Command::Acknowledge(options) => acknowledge(context, options).await,
         Command::Repair(_) => repair_and_run(context, arguments).await,
@@ -205,11 +207,22 @@ async fn show_history(context: &Context, limit: u32) -> Result<Output> {
     Output::new(&events, texts::history(&events, terminal_width()))
 }
 
-async fn hold_day(context: &Context, partition: &DayOrTable) -> Result<Output> {
+async fn hold_day(
+    context: &Context,
+    partition: &DayOrTable,
+    lock_timeout: Option<Duration>,
+) -> Result<Output> {
     let context = &mut context.clone();
+    context.lock_timeout = lock_timeout.or(context.lock_timeout);
     let day = partition.resolve(context).await?;
     let hold = hold::hold(context, day).await?;
-    let json = json!({ "inbox": hold.inbox, "day": day, "adopted_table": hold.adopted_table });
+    let json = json!({
+        "inbox": hold.inbox,
+        "day": day,
+        "adopted_table": hold.adopted_table,
+        "saved_rows": hold.saving.table,
+        "notes": hold.saving.notes,
+    });
     output_with_replaced_reason(json, texts::hold(&hold, day), hold.replaced_reason)
 }
 

@@ -238,14 +238,13 @@ pub(super) fn hold(hold: &Hold, day: Day) -> String {
             "The partition of {inbox} for {day} is kept until you release the retention hold."
         ),
     };
-    match &hold.saved_rows {
-        Ok(Some(table)) => format!("{kept} A copy of each row that leaves it is saved in {table}."),
-        Ok(None) => kept,
-        Err(error) => format!(
-            "{kept} Rows that leave it are not saved until a maintenance run has added a trigger, \
-             or you have repeated this command. The trigger could not be added now: {error}"
-        ),
-    }
+    let saved = match &hold.saving.table {
+        Some(table) => format!("A copy of each row that leaves it is saved in {table}."),
+        None => "Citus allows no trigger here, so a row that is deleted is not saved.".into(),
+    };
+    let mut lines = vec![format!("{kept} {saved}")];
+    lines.extend_from_slice(&hold.saving.notes);
+    lines.join("\n")
 }
 
 /// The line that names the earlier reason for a hold or a pause, unless it may have a password.
@@ -267,6 +266,7 @@ pub(super) fn unmanaged(unmanaged: &Unmanaged) -> String {
     for object in &unmanaged.dropped {
         text += &format!("\nDropped the {} {}.", object.kind, object.name);
     }
+    text += &saved_rows_left(&unmanaged.saved_rows);
     if let Some(command) = &unmanaged.adopt_again {
         text += &adopt_again(command);
     }
@@ -279,6 +279,14 @@ pub(super) fn unmanaged(unmanaged: &Unmanaged) -> String {
         );
     }
     text
+}
+
+/// The lines with which an undo and `inboxd unmanage` name the tables of saved rows that they leave.
+pub(super) fn saved_rows_left(tables: &[QualifiedName]) -> String {
+    let line = |table| {
+        format!("\nThe rows that a retention hold has saved stay in {table}, until you drop it.")
+    };
+    tables.iter().map(line).collect()
 }
 
 /// The line with which an undo and `inboxd unmanage` show how to restore the policy.

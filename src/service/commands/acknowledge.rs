@@ -2,6 +2,8 @@
 //! of the policy, a unique index, the clocks, or that a publication's readers ignore the inbox.
 //! Health checks then stop reporting the problem.
 
+use chrono::{DateTime, Utc};
+
 use crate::clock;
 use crate::service::{
     error::{Error, Result},
@@ -18,17 +20,20 @@ use crate::service::{
     run::Context,
 };
 
-/// Accepts the loss of these days, and returns the inbox's name. A detached partition becomes an
-/// ordinary table, and so do the saved rows of a held one that is detached or dropped. Fails, and
-/// changes nothing, if one of the days is not lost.
+/// Accepts the loss of these days or of their saved rows, and returns the inbox's name. A detached
+/// partition becomes an ordinary table, and so do the saved rows of one that is detached or
+/// dropped. Fails, and changes nothing, if one of the days has no loss.
 pub(crate) async fn lost_partitions(context: &Context, days: &[Day]) -> Result<QualifiedName> {
     let (mut session, inbox) = context.open_inbox().await?;
     let name = inbox.name();
     let now = catalog::server_state(&mut session).await?.now;
 
+    let has_loss = |it: &&Partition| inbox.is_lost(it, now) || it.has_lost_saved_rows;
+    let losses = || inbox.partitions.iter().filter(has_loss);
+
     let mut statements = Vec::new();
     for day in days {
-        if !inbox.lost(now).any(|lost| overlaps_day(lost, *day)) {
+        if !losses().any(|lost| overlaps_day(lost, *day)) {
             return Err(Error::not_found(format!(
                 "there is nothing to acknowledge: the messages of {day} in {name} are not \
                  reported as lost"
@@ -36,13 +41,8 @@ pub(crate) async fn lost_partitions(context: &Context, days: &[Day]) -> Result<Q
         }
         statements.push(context.event_sql(Some(name), format!("acknowledge {name} {day}")));
     }
-    for lost in inbox.lost(now) {
-        if days.iter().any(|day| overlaps_day(lost, *day)) {
-            statements.extend(forget_loss_sql(&inbox, lost)?);
-            if lost.stage != Stage::Attached {
-                statements.extend(saved_rows::give_up_sql(&inbox, lost));
-            }
-        }
+    for lost in losses().filter(|lost| days.iter().any(|day| overlaps_day(lost, *day))) {
+        statements.extend(forget_loss_sql(&inbox, lost, now)?);
     }
 
     let role = Role::owner_or_login(&inbox.parent.owner);
@@ -56,22 +56,37 @@ fn overlaps_day(partition: &Partition, day: Day) -> bool {
     partition.range.overlaps(day.into())
 }
 
-/// The statements after which a partition no longer counts as lost. Fails for one that is being
-/// detached, because a run attaches it again.
-fn forget_loss_sql(inbox: &Inbox, lost: &Partition) -> Result<Vec<Sql>> {
-    let delete_record = partitions::delete_lost_sql(inbox, lost);
-    match (lost.stage, lost.marker.clone()) {
-        (Stage::Attached, Some(mut marker)) => {
+/// The statements after which neither a partition nor its saved rows count as lost. Fails for a
+/// lost partition that is being detached, because a run attaches it again.
+fn forget_loss_sql(inbox: &Inbox, lost: &Partition, now: DateTime<Utc>) -> Result<Vec<Sql>> {
+    let is_in_place = lost.stage == Stage::Attached || !inbox.is_lost(lost, now);
+    let mut statements = Vec::new();
+    if is_in_place {
+        if let Some(mut marker) = lost.marker.clone() {
             marker.is_damaged = false;
-            Ok(vec![comments::replace_marker_sql(lost, &marker)])
+            marker.has_saved_rows &= lost.saved_rows.is_some();
+            statements.push(comments::replace_marker_sql(lost, &marker));
         }
-        (Stage::Detaching(_), _) => Err(Error::invalid(format!(
+        let damaged = lost.saved_rows.iter().filter(|_| lost.has_lost_saved_rows);
+        statements.extend(damaged.map(saved_rows::forget_loss_sql));
+        return Ok(statements);
+    }
+
+    if matches!(lost.stage, Stage::Detaching(_)) {
+        return Err(Error::invalid(format!(
             "the partition {} is not lost: `inboxd run` will attach it again",
             lost.name
-        ))),
-        (Stage::Detached(_), Some(_)) => Ok(vec![comments::unmark_sql(&lost.name), delete_record]),
-        (Stage::Attached | Stage::Detached(_), None) | (Stage::Gone, _) => Ok(vec![delete_record]),
+        )));
     }
+    statements.push(partitions::delete_lost_sql(inbox, lost));
+    if lost.marker.is_some() {
+        statements.push(comments::unmark_sql(&lost.name));
+    }
+    if let Some(saved) = &lost.saved_rows {
+        statements.extend(saved_rows::give_up_sql(&saved.table));
+        statements.push(saved_rows::drop_unused_function_sql(inbox));
+    }
+    Ok(statements)
 }
 
 /// Stops the warning about a publication, and returns the inbox's name.

@@ -4,23 +4,23 @@
 //! A hold is stored in the partition's comment, which the dropping transaction reads under a lock.
 //! So a hold that races with a drop either fails or saves the partition.
 //!
-//! The trigger that saves the partition's rows needs a stronger lock. Both commands try to change
-//! it afterwards, and leave that to a run if they cannot.
+//! The trigger that saves the partition's rows needs a stronger lock. If `hold` cannot add it, the
+//! command fails, although the partition is kept. `release` needs no such lock.
 
 use chrono::{DateTime, Utc};
 
 use crate::service::{
-    error::{Error, Result},
+    error::{Error, ErrorKind, Result},
     inbox::{Bound, Day, Inbox, Partition, PartitionMarker, QualifiedName},
     inspect,
-    plan::{self, expiry_after_hold},
+    plan::{Action, expiry_after_hold},
     postgres::{
         Session, Sql, catalog,
         ddl::{comments, saved_rows},
         steps,
         store::partitions,
     },
-    run::Context,
+    run::{Context, command::Command},
 };
 
 /// An adopted table has no first day, and nothing records the age of its rows. A day that is older
@@ -34,12 +34,20 @@ pub(crate) struct Hold {
     pub(crate) reason: String,
     /// The reason of an earlier hold on the day, if the new reason has replaced it.
     pub(crate) replaced_reason: Option<String>,
-    /// The table that saves the rows which leave the partition. `None` if the inbox can have no
-    /// triggers, and an error if a run has yet to create the table or its trigger.
-    pub(crate) saved_rows: Result<Option<QualifiedName>>,
+    pub(crate) saving: Saving,
 }
 
-/// Keeps a day's partition until it is released. Fails if inboxd would not remove that partition.
+/// What becomes of the rows that leave a held day.
+#[derive(Default)]
+pub(crate) struct Saving {
+    /// The table that saves them. `None` if the inbox can have no triggers.
+    pub(crate) table: Option<QualifiedName>,
+    /// Sentences about the rows that had left before.
+    pub(crate) notes: Vec<String>,
+}
+
+/// Keeps a day's partition until it is released, and saves the rows that leave it. Fails if inboxd
+/// would not remove that partition, or if the saving cannot begin.
 pub(crate) async fn hold(context: &Context, day: Day) -> Result<Hold> {
     let (mut session, inbox) = context.open_inbox().await?;
     let name = inbox.name();
@@ -51,7 +59,7 @@ pub(crate) async fn hold(context: &Context, day: Day) -> Result<Hold> {
         adopted_table: None,
         reason: String::new(),
         replaced_reason: None,
-        saved_rows: Ok(None),
+        saving: Saving::default(),
     };
     for (partition, mut marker) in marked_partitions(&inbox, day) {
         // Only an adopted table has no lower bound.
@@ -60,6 +68,7 @@ pub(crate) async fn hold(context: &Context, day: Day) -> Result<Hold> {
             require_plausible_day(partition, day)?;
             hold.adopted_table = Some(partition.name.clone());
         }
+        marker.holds = partition.holds();
         let reason = marker.holds.entry(day).or_default();
         hold.replaced_reason = context.audit.replace_reason(reason);
         hold.reason = reason.clone();
@@ -74,43 +83,53 @@ pub(crate) async fn hold(context: &Context, day: Day) -> Result<Hold> {
 
     statements.push(context.event_sql(Some(name), format!("hold {name} {day}")));
     session.execute_as(&inbox.parent.owner, statements).await?;
-    hold.saved_rows = begin_saving(context, &mut session, day).await;
+    let failure = format!(
+        "the partition of {name} for {day} is kept, but the rows that leave it are not being saved"
+    );
+    let saving = begin_saving(context, &mut session, day).await;
+    hold.saving = saving.map_err(|error| error.context(failure))?;
     Ok(hold)
 }
 
-/// Creates the table and the trigger for a held day, and returns the table's name.
-async fn begin_saving(
-    context: &Context,
-    session: &mut Session,
-    day: Day,
-) -> Result<Option<QualifiedName>> {
+/// Creates the table and the trigger for each partition of a held day that lacks them.
+async fn begin_saving(context: &Context, session: &mut Session, day: Day) -> Result<Saving> {
     let observation = context.observe(session).await?;
     let is_paused = observation.pause.is_some();
     let inbox = observation.only_inbox(&context.scope)?;
-    for step in plan::save_held_rows(&inbox) {
-        if !step
-            .target()
-            .is_some_and(|it| it.range.overlaps(day.into()))
-        {
+    let inboxd = Command::for_database(&context.database);
+
+    let mut saving = Saving::default();
+    let partitions = inbox.partitions_that_must_save();
+    for partition in partitions.filter(|it| it.range.overlaps(day.into())) {
+        let first_day = partition.range.day().unwrap_or(day);
+        saving.table = Some(inbox.object_names().saved_rows(first_day));
+        if partition.is_saving() {
             continue;
         }
-        // Such a pause protects a subscriber, which would stop at the first row of a new table.
-        if is_paused && inspect::publishes_new_tables(&inbox) {
-            return Err(Error::invalid(
-                "maintenance is paused, and a publication would include the new table",
-            ));
+        if inbox.parent.objects.is_none() {
+            let hint = format!("Run {} to restore them", inboxd.with("run"));
+            return Err(Error::invalid("the inbox has lost its triggers").with_hint(hint));
         }
-        steps::apply(session, &step.action, &inbox).await?;
-    }
+        // Such a pause protects a subscriber, which would stop at the first row of a new table.
+        if is_paused && partition.saved_rows.is_none() && inspect::publishes_new_tables(&inbox) {
+            let cause = "maintenance is paused, and a publication would include the new table";
+            let hint = "The first maintenance run after the pause begins to save them";
+            return Err(Error::invalid(cause).with_hint(hint));
+        }
 
-    let first_day = marked_partitions(&inbox, day).find_map(|(it, _)| it.range.day());
-    let can_save = inbox.parent.objects.is_some() && inbox.parent.takes_triggers();
-    let table = first_day.map(|day| inbox.object_names().saved_rows(day));
-    Ok(table.filter(|_| can_save))
+        let note = steps::describe_unsaved_rows(session, partition).await?;
+        saving.notes.extend(note);
+        let result = steps::apply(session, &Action::SaveHeldRows(partition.into()), &inbox).await;
+        result.map_err(|error| match error.kind {
+            ErrorKind::Busy => error.with_hint(inboxd.advice_to_hold(inbox.name(), day)),
+            _ => error,
+        })?;
+    }
+    Ok(saving)
 }
 
-/// Ends the hold on a day, restarts its `removal_delay`, and removes its saved rows. Returns the
-/// name of the inbox.
+/// Ends the hold on a day, and restarts its `removal_delay`. Rows are no longer saved, and those
+/// that were stay as long as the partition. Returns the name of the inbox.
 pub(crate) async fn release(context: &Context, day: Day) -> Result<QualifiedName> {
     let (mut session, inbox) = context.open_inbox().await?;
     let name = inbox.name();
@@ -118,18 +137,21 @@ pub(crate) async fn release(context: &Context, day: Day) -> Result<QualifiedName
 
     let mut statements = Vec::new();
     let partitions = inbox.partitions.iter();
-    for partition in partitions.filter(|it| it.is_held() && it.range.overlaps(day.into())) {
+    for partition in partitions.filter(|it| it.range.overlaps(day.into())) {
+        let mut holds = partition.holds();
+        if holds.remove(&day).is_none() {
+            continue;
+        }
+        let is_last = holds.is_empty();
         // A partition that is lost, or has lost its comment, is held only by its saved rows.
         if let Some(mut marker) = partition.marker.clone() {
-            if marker.holds.remove(&day).is_none() {
-                continue;
-            }
+            marker.holds = holds;
+            marker.has_saved_rows &= !is_last;
             statements.extend(change_holds_sql(&inbox, partition, &marker, now));
-            if !marker.holds.is_empty() {
-                continue;
-            }
         }
-        statements.extend(saved_rows::release_sql(&inbox, partition));
+        if is_last && let Some(first_day) = partition.range.day() {
+            statements.push(saved_rows::release_sql(&inbox, partition, first_day));
+        }
     }
     if statements.is_empty() {
         return Err(Error::not_found(format!(
@@ -139,20 +161,7 @@ pub(crate) async fn release(context: &Context, day: Day) -> Result<QualifiedName
 
     statements.push(context.event_sql(Some(name), format!("release {name} {day}")));
     session.execute_as(&inbox.parent.owner, statements).await?;
-    if let Err(error) = remove_saved_rows(context, &mut session).await {
-        tracing::info!("The next maintenance run removes the saved rows, because of: {error}");
-    }
     Ok(name.clone())
-}
-
-/// Removes the released rows, unless a run has to make sure that this cancels no standby's dump.
-async fn remove_saved_rows(context: &Context, session: &mut Session) -> Result<()> {
-    let observation = context.observe(session).await?;
-    if observation.waits_for_standbys() {
-        return Ok(());
-    }
-    let inbox = observation.only_inbox(&context.scope)?;
-    steps::remove_saved_rows(session, &inbox).await
 }
 
 /// Refuses a day that is too old to be in the adopted table.

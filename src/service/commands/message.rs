@@ -10,7 +10,7 @@ use crate::consumer::MessageId;
 use crate::service::{
     error::{Error, ErrorKind, Result},
     format,
-    inbox::{Bound, Inbox, Partition, PartitionBy, QualifiedName, time_of_uuid},
+    inbox::{Bound, Inbox, Partition, PartitionBy, QualifiedName, SavedRows, time_of_uuid},
     postgres::{
         Event, EventKind, Session,
         messages::{self, Deletion, Message},
@@ -40,8 +40,8 @@ pub(crate) async fn find(context: &Context, key: &[String]) -> Result<Vec<Messag
     Ok(found.into_iter().map(|found| found.message).collect())
 }
 
-/// Deletes the message, and returns it. Fails unless exactly one inbox has the message, if it is
-/// held, or if a transaction is processing it.
+/// Deletes the message and its saved copies, and returns it. Fails unless exactly one inbox has the
+/// message, if it or a copy is held, or if a transaction is processing it.
 pub(crate) async fn forget(context: &Context, key: &[String]) -> Result<Message> {
     let mut session = context.database.connect().await?;
     let mut found = search_inboxes(&mut session, context, key).await?;
@@ -53,13 +53,26 @@ pub(crate) async fn forget(context: &Context, key: &[String]) -> Result<Message>
         )));
     }
 
-    let found = found.remove(0);
-    refuse_held_message(context, &found)?;
-    let name = found.inbox.name();
+    let Found {
+        inbox,
+        key: stored_key,
+        message,
+    } = found.remove(0);
+    let copies = messages::find_saved_copies(&mut session, &inbox, &stored_key).await?;
+    refuse_held_message(context, &inbox, &message, &copies)?;
+    let name = inbox.name();
     let description = format!("forget {name} {}", format::tuple(key));
     let event = Event::new(EventKind::Command, Some(name), description).by(&context.audit);
-    match messages::delete(&mut session, &found.inbox, &found.key, event.insert_sql()).await? {
-        Deletion::Deleted => Ok(found.message),
+    match messages::delete(
+        &mut session,
+        &inbox,
+        &stored_key,
+        &copies,
+        event.insert_sql(),
+    )
+    .await?
+    {
+        Deletion::Deleted => Ok(message),
         Deletion::NotFound => Err(Error::not_found(UNKNOWN_MESSAGE)),
         Deletion::InProgress => Err(Error::new(
             ErrorKind::InProgress,
@@ -68,23 +81,28 @@ pub(crate) async fn forget(context: &Context, key: &[String]) -> Result<Message>
     }
 }
 
-fn refuse_held_message(context: &Context, found: &Found) -> Result<()> {
-    let Found { inbox, message, .. } = found;
+fn refuse_held_message(
+    context: &Context,
+    inbox: &Inbox,
+    message: &Message,
+    copies: &[SavedRows],
+) -> Result<()> {
     // The table that stores the row may be one of an adopted table's own partitions.
-    let leaf = inbox
-        .parent
-        .attachments
-        .iter()
-        .find(|it| it.name == message.partition);
-    let has_message = |it: &&Partition| leaf.is_some_and(|leaf| leaf.partition == it.oid);
-    match inbox.attached().find(has_message) {
-        Some(partition) if partition.is_held() => Err(Error::invalid(format!(
-            "this message is in the partition {}, which has a retention hold: release it with {} \
-             first",
+    let mut leaves = inbox.parent.attachments.iter();
+    let leaf = leaves.find(|it| it.name == message.partition);
+    let has_message = |it: &Partition| {
+        leaf.is_some_and(|leaf| leaf.partition == it.oid)
+            || copies.iter().any(|saved| saved.belongs_to(it.range))
+    };
+    let mut partitions = inbox.partitions.iter();
+    match partitions.find(|it| it.is_held() && has_message(it)) {
+        Some(partition) => Err(Error::invalid(format!(
+            "this message is or was in the partition {}, which has a retention hold: release it \
+             with {} first",
             partition.name,
             Command::for_database(&context.database).release(&partition.name)
         ))),
-        Some(_) | None => Ok(()),
+        None => Ok(()),
     }
 }
 

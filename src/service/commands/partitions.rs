@@ -74,11 +74,8 @@ fn has_name(partition: &Partition, text: &str) -> bool {
 
 /// An adopted table covers many days. If one of them is on hold, a release must name that day.
 fn day_of(partition: &Partition) -> Option<Day> {
-    let mut held = partition
-        .marker
-        .iter()
-        .flat_map(|marker| marker.holds.keys());
-    held.next().copied().or(partition.range.day())
+    let first_held = partition.holds().into_keys().next();
+    first_held.or(partition.range.day())
 }
 
 impl FromStr for DayOrTable {

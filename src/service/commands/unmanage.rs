@@ -12,7 +12,7 @@ use crate::service::{
     adopt::adopt_again,
     error::{Error, Result},
     format,
-    inbox::{Inbox, Parent, QualifiedName, Stage},
+    inbox::{Inbox, Parent, QualifiedName, SavedRows, Stage},
     inspect::UnusableTable,
     plan::Action,
     postgres::{
@@ -35,6 +35,8 @@ pub(crate) struct Unmanaged {
     pub(crate) adopt_again: Option<String>,
     /// The objects that the command has dropped. There are none if the inbox exists.
     pub(crate) dropped: Vec<Leftover>,
+    /// The tables with the rows that retention holds have saved. They stay.
+    pub(crate) saved_rows: Vec<QualifiedName>,
 }
 
 /// Removes inboxd's comments and its record of the inbox, even if the table is gone. Fails while an
@@ -78,7 +80,7 @@ pub(crate) async fn unmanage(context: &Context) -> Result<Unmanaged> {
         )));
     }
 
-    steps::remove_saved_rows(&mut session, &inbox).await?;
+    steps::remove_hold_triggers(&mut session, &inbox).await?;
 
     let has_policy = !inbox.parent.has_unreadable_policy();
     let unmanaged = Unmanaged {
@@ -88,6 +90,9 @@ pub(crate) async fn unmanage(context: &Context) -> Result<Unmanaged> {
             .filter(|end| !inbox.accepts_messages(*end)),
         adopt_again: has_policy.then(|| adopt_again(&context.database, &inbox).line()),
         dropped: Vec::new(),
+        saved_rows: SavedRows::of_inbox(&inbox.parent)
+            .map(|saved| saved.table)
+            .collect(),
     };
     let mut statements = remove_comments_sql(&inbox);
     statements.push(inboxes::delete_sql(inbox.stored.id));
@@ -128,9 +133,11 @@ async fn clean_up(
         return Ok(is_known.then_some(unmanaged));
     }
 
-    unmanaged.dropped = leftovers::drop_all(session, name)
+    let left = leftovers::drop_all(session, name)
         .await
         .map_err(|error| error.context(format!("none of the objects of {name} was dropped")))?;
+    unmanaged.dropped = left.dropped;
+    unmanaged.saved_rows = left.saved_rows;
     let mut store = Store::open(session).await?;
     // The registration keeps a second consumer away from a table that still takes inserts.
     let had_consumer = table.is_none() && store.delete_consumer(name).await?;

@@ -6,7 +6,7 @@ use chrono::{DateTime, TimeDelta, Utc};
 use super::{Problem, ProblemKind, Status, overdue, remedies};
 use crate::service::{
     error::{Error, ErrorKind},
-    format::{count, date, rounded, time},
+    format::{count, date, list, rounded, time},
     inbox::{Bound, Day, GuardDefect, Inbox, Partition, PartitionBy, Stage},
     plan::{Action, Phase, Step, Target, plan},
     postgres::{
@@ -64,8 +64,8 @@ impl<'a> DueSteps<'a> {
         }
     }
 
-    /// Returns at most one problem each for partitions, configuration, removals and the filter.
-    /// Within each of these groups, the first problem that is found hides the others.
+    /// Returns at most one problem each for partitions, configuration, holds, removals and the
+    /// filter. Within each of these groups, the first problem that is found hides the others.
     pub(super) fn problems(&self, statistics: &StatisticsByTable) -> Vec<Problem> {
         let problems = [
             self.used_up_problem()
@@ -74,6 +74,7 @@ impl<'a> DueSteps<'a> {
                 .or_else(|| self.unopened_partitions_problem()),
             self.failed_configuration_problem()
                 .or_else(|| self.failed_upgrade_problem()),
+            self.unsaved_holds_problem(),
             self.removal_problem()
                 .or_else(|| self.blocked_clean_up_problem()),
             self.outdated_filter_problem(statistics)
@@ -355,6 +356,29 @@ impl<'a> DueSteps<'a> {
             .find_map(StepRecord::error)
     }
 
+    /// Warns about held partitions that can lose rows, because those are not being saved.
+    fn unsaved_holds_problem(&self) -> Option<Problem> {
+        let held = self.inbox.partitions_that_must_save();
+        let unsaved: Vec<_> = held.filter(|partition| !partition.is_saving()).collect();
+        let day = unsaved.first()?.holds().into_keys().next()?;
+        let tables: Vec<_> = unsaved.iter().map(|partition| &partition.name).collect();
+
+        let summary = "the rows that leave a held partition are not being saved";
+        let problem = Problem::warning(ProblemKind::ChangeTrigger, summary).detail(format!(
+            "The trigger that saves them is missing on {}. If a held message is delivered again, \
+             its row moves to today's partition, and expires with that one.",
+            list(&tables)
+        ));
+        let problem = self.with_cause_and_remedy(Phase::Adjust, problem);
+        let errors = self.errors_of_due_steps(Phase::Adjust);
+        let may_be_busy = errors.iter().all(|error| error.kind == ErrorKind::Busy);
+        if !may_be_busy || self.observation.pause.is_some() {
+            return Some(problem);
+        }
+        let advice = self.inboxd.advice_to_hold(self.inbox.name(), day);
+        Some(problem.remedy(format!("{advice}.")))
+    }
+
     /// The wait for a standby explains a failed removal, but must not hide one that stays stuck.
     fn removal_problem(&self) -> Option<Problem> {
         match self.blocked_removal_problem() {
@@ -393,8 +417,8 @@ impl<'a> DueSteps<'a> {
         Some(problem)
     }
 
-    /// Warns if an old filter or released rows cannot be dropped. A lock, such as that of a dump,
-    /// causes no warning, because it ends by itself.
+    /// Warns if an old filter or a released hold's trigger cannot be dropped. A lock, such as that
+    /// of a dump, causes no warning, because it ends by itself.
     fn blocked_clean_up_problem(&self) -> Option<Problem> {
         let errors = self.errors_of_due_steps(Phase::RemoveFilter);
         let error = errors
@@ -405,7 +429,7 @@ impl<'a> DueSteps<'a> {
         let summary = if self.due_steps(Phase::RemoveFilter).any(is_filter) {
             "an old duplicate filter cannot be removed"
         } else {
-            "the saved rows of a released retention hold cannot be removed"
+            "the trigger of a released retention hold cannot be removed"
         };
         let problem = Problem::warning(ProblemKind::Removal, summary)
             .detail(MESSAGES_UNAFFECTED)

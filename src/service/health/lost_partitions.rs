@@ -1,20 +1,19 @@
 //! Reports partitions of today or earlier that somebody has dropped, truncated or detached. The
 //! inbox is failing until the partition is back or an operator has acknowledged the loss.
-//! It also warns about a held partition that can lose rows, because they are not being saved.
 
 use chrono::{DateTime, Utc};
 
 use super::{Problem, ProblemKind, due_steps::DueSteps, remedies};
 use crate::service::{
     format,
-    inbox::{Day, Inbox, Partition, PartitionBy, SavedRows, Stage},
-    plan::{Phase, Step, save_held_rows},
+    inbox::{Day, Inbox, Partition, PartitionBy, Stage},
+    plan::Phase,
     postgres::{Sql, ddl::comments, remedy_sql},
     run::{Observation, command::Command},
 };
 
 /// Returns up to three problems: for the partitions whose messages are gone, for those that are
-/// only detached, and for the held ones whose rows are not being saved.
+/// only detached, and for the held ones whose saved rows are gone.
 pub(super) fn problems(
     inbox: &Inbox,
     observation: &Observation,
@@ -45,20 +44,31 @@ pub(super) fn problems(
         due,
         inboxd,
     ));
-    problems.extend(unsaved_holds_problem(inbox, due));
+    problems.extend(lost_saved_rows_problem(inbox, observation.now, inboxd));
     problems
 }
 
-fn unsaved_holds_problem(inbox: &Inbox, due: &DueSteps) -> Option<Problem> {
-    let steps = save_held_rows(inbox);
-    let tables: Vec<_> = steps.iter().map(Step::table).collect();
-    let summary = "the rows that leave a held partition are not being saved";
-    let problem = Problem::warning(ProblemKind::ChangeTrigger, summary).detail(format!(
-        "The trigger that saves them is missing on {}. If a held message is delivered again, its \
-         row moves to today's partition, and expires with that one.",
-        format::list(&tables)
-    ));
-    Some(due.with_cause_and_remedy(steps.first()?.phase, problem))
+fn lost_saved_rows_problem(inbox: &Inbox, now: DateTime<Utc>, inboxd: &Command) -> Option<Problem> {
+    let partitions = inbox.partitions.iter();
+    let lost: Vec<_> = partitions.filter(|it| it.has_lost_saved_rows).collect();
+    let summary = format!("the saved rows of {} are gone", describe_days(&lost, now)?);
+    let tables = distinct_days(&lost).into_iter();
+    let tables: Vec<_> = tables
+        .map(|day| inbox.object_names().saved_rows(day))
+        .collect();
+
+    let problem = Problem::failing(ProblemKind::LostPartition, summary)
+        .detail(format!(
+            "Somebody has dropped or emptied {} during a retention hold. Duplicates are still \
+             detected.",
+            format::list(&tables)
+        ))
+        .remedy(format!(
+            "Run {} to accept the loss. If you have a backup, insert its saved rows again after \
+             the next maintenance run.",
+            acknowledge_command(inbox, &lost, inboxd)
+        ));
+    Some(problem)
 }
 
 fn gone_partitions_problem(
@@ -82,11 +92,11 @@ fn gone_partitions_problem(
              follow \"Restoring lost messages\" in docs/operations.md. It inserts at most 1,000 \
              messages in each transaction, because each of them takes a lock."
         ));
-    for held in gone.iter().filter(|partition| partition.has_saved_rows) {
-        if let Some(saved) = SavedRows::of_partition(held, &inbox.parent) {
+    for partition in gone {
+        if let Some(saved) = &partition.saved_rows {
             problem = problem.detail(format!(
-                "{} had a retention hold. The rows that had left it before stay in {}.",
-                held.name, saved.table
+                "The rows that had left {} during a retention hold stay in {}.",
+                partition.name, saved.table
             ));
         }
     }

@@ -36,7 +36,7 @@ pub(crate) struct PartitionView {
     pub(crate) dead_rows: Option<i64>,
     /// The number of times that the partition has been vacuumed.
     pub(crate) vacuums: Option<i64>,
-    /// The size of the partition on disk, in bytes.
+    /// The size of the partition and of its saved rows on disk, in bytes.
     pub(crate) bytes: Option<i64>,
     /// The earliest time at which a scheduled maintenance run removes the partition. `null` if no
     /// removal is planned.
@@ -64,7 +64,8 @@ pub(crate) enum PartitionState {
     Expiring,
     /// An operator has placed a retention hold on the partition, so it is not removed.
     Held,
-    /// The partition was dropped, truncated or detached, and nobody has acknowledged the loss.
+    /// The partition was dropped, truncated or detached, or the rows that its retention hold had
+    /// saved are gone, and nobody has acknowledged the loss.
     Lost,
     /// The partition should exist, but has not been created or attached.
     #[default]
@@ -74,7 +75,7 @@ pub(crate) enum PartitionState {
 impl PartitionState {
     /// A loss or a hold takes precedence over the states that follow from the time.
     fn of(partition: &Partition, inbox: &Inbox, now: DateTime<Utc>) -> Self {
-        if inbox.is_lost(partition, now) {
+        if inbox.is_lost(partition, now) || partition.has_lost_saved_rows {
             Self::Lost
         } else if partition.is_held() {
             Self::Held
@@ -112,7 +113,8 @@ impl PartitionView {
             rows_estimate: counted.map(|table| table.rows),
             dead_rows: counted.map(|table| table.dead),
             vacuums: counted.map(|table| table.vacuums),
-            bytes: measured.and_then(|table| table.bytes),
+            bytes: measured
+                .and_then(|table| Some(table.bytes? + saved_bytes(partition, statistics))),
             removal_at: removal_at(partition, inbox.removal_rules(), earliest_run),
             hold: reasons_for_hold(partition),
             // Supplies only the day, the names and the range.
@@ -149,6 +151,14 @@ impl PartitionView {
             None => format!("{}: {}", self.date(), self.state),
         }
     }
+}
+
+/// The size of a partition's saved rows. If a day has several partitions, it counts for the first.
+fn saved_bytes(partition: &Partition, statistics: &StatisticsByTable) -> i64 {
+    let saved = partition.saved_rows.as_ref();
+    let saved = saved.filter(|saved| partition.range.contains(saved.day.start()));
+    let bytes = saved.and_then(|saved| statistics.get(&saved.oid)?.bytes);
+    bytes.unwrap_or_default()
 }
 
 /// Joins the reasons of a partition's holds. Returns `None` if it has no hold.

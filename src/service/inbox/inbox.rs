@@ -403,6 +403,12 @@ impl Inbox {
             .filter(|partition| matches!(partition.stage, Stage::Detaching(_) | Stage::Detached(_)))
     }
 
+    /// The held partitions whose rows inboxd has to save. Citus allows no trigger for that.
+    pub(crate) fn partitions_that_must_save(&self) -> impl Iterator<Item = &Partition> {
+        let partitions = self.partitions.iter();
+        partitions.filter(|it| it.is_held() && it.marker.is_some() && self.parent.takes_triggers())
+    }
+
     /// Whether inserts have reached this partition, so that it may have rows.
     pub(crate) fn has_begun(&self, partition: &Partition, now: DateTime<Utc>) -> bool {
         partition.range.from <= Bound::At(self.insert_time(now))

@@ -17,7 +17,7 @@ pub(crate) const MARKER: &str = "Managed by inboxd";
 pub(crate) const VERSION: u32 = 3;
 
 /// The format version of a [`PartitionMarker`]. The first format states none.
-const PARTITION_VERSION: u32 = 2;
+const PARTITION_VERSION: u32 = 3;
 
 /// The oldest [`VERSION`] that this program takes over.
 const OLDEST_VERSION: u32 = 3;
@@ -25,7 +25,7 @@ const OLDEST_VERSION: u32 = 3;
 /// The revision of the functions that inboxd installs for an inbox. Raise it whenever their SQL
 /// or their comments change. A run replaces the functions of an older revision, and refuses those
 /// of a newer one.
-pub(crate) const REVISION: u32 = 4;
+pub(crate) const REVISION: u32 = 5;
 
 /// Formats state as one line of an SQL comment: `Managed by inboxd: {JSON}`.
 pub(crate) fn encode(state: &impl Serialize) -> String {
@@ -118,6 +118,9 @@ pub(crate) struct PartitionMarker {
     /// several, because an adopted table is one partition with many days.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub(crate) holds: BTreeMap<Day, String>,
+    /// Whether the present hold has begun to save rows, so that a missing table of them is a loss.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) has_saved_rows: bool,
     /// Whether the partition has lost rows: it was truncated, or replaces one that was dropped.
     /// `inboxd acknowledge` clears the flag.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
@@ -145,6 +148,16 @@ impl PartitionMarker {
         Self {
             version: Some(PARTITION_VERSION),
             ..Self::default()
+        }
+    }
+
+    /// The marker once these holds have begun to save rows. One without a name stays so.
+    pub(crate) fn with_saved_rows(self, holds: BTreeMap<Day, String>) -> Self {
+        Self {
+            version: self.version.map(|_| PARTITION_VERSION),
+            holds,
+            has_saved_rows: true,
+            ..self
         }
     }
 
@@ -188,7 +201,7 @@ mod tests {
                 held,
             ),
             (
-                r#"Managed by inboxd: {"name":"days.inbox_2026_12_20","version":2}"#,
+                r#"Managed by inboxd: {"name":"days.inbox_2026_12_20","version":3}"#,
                 PartitionMarker::named(&partition_name(20)),
             ),
         ] {
@@ -201,7 +214,7 @@ mod tests {
             "Managed by inboxd, but keep it",
             "Managed by inboxd: keep it",
             r#"Managed by inboxd: {"keep":true}"#,
-            r#"Managed by inboxd: {"version":3}"#,
+            r#"Managed by inboxd: {"version":4}"#,
         ] {
             assert_eq!(PartitionMarker::parse(comment), None, "{comment}");
         }

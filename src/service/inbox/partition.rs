@@ -5,7 +5,9 @@ use std::collections::BTreeMap;
 use chrono::{DateTime, Utc};
 use serde::{Deserialize, Serialize};
 
-use super::{Day, Expiry, Identifier, ObjectNames, PartitionMarker, QualifiedName, Range};
+use super::{
+    Day, Expiry, Identifier, ObjectNames, PartitionMarker, QualifiedName, Range, SavedRows,
+};
 
 #[derive(Debug, Clone)]
 pub(crate) struct Partition {
@@ -19,8 +21,12 @@ pub(crate) struct Partition {
     pub(crate) marker: Option<PartitionMarker>,
     /// Whether somebody has renamed it or moved it to another schema, so that it is never dropped.
     pub(crate) is_renamed: bool,
-    /// Whether it has a table of saved rows that was not released.
-    pub(crate) has_saved_rows: bool,
+    /// The rows that have left it during this hold or an earlier one.
+    pub(crate) saved_rows: Option<SavedRows>,
+    pub(crate) hold_trigger: HoldTrigger,
+    /// Whether its saved rows were emptied or dropped during the hold, and no operator has
+    /// acknowledged that.
+    pub(crate) has_lost_saved_rows: bool,
     /// How long the partition has been expired. `None` unless the last run found it expired by
     /// the stored policy.
     pub(crate) expiry: Option<Expiry>,
@@ -47,6 +53,15 @@ pub(crate) enum DetachedBy {
     Person,
 }
 
+/// The state of the trigger that saves the rows which leave a partition.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum HoldTrigger {
+    Absent,
+    Intact,
+    /// It is disabled, or calls the function of another inbox.
+    Altered,
+}
+
 impl Partition {
     /// An attached partition with inboxd's comment, as a run creates it.
     pub(crate) fn new(name: QualifiedName, range: Range) -> Self {
@@ -57,7 +72,9 @@ impl Partition {
             stage: Stage::Attached,
             marker: Some(PartitionMarker::default()),
             is_renamed: false,
-            has_saved_rows: false,
+            saved_rows: None,
+            hold_trigger: HoldTrigger::Absent,
+            has_lost_saved_rows: false,
             expiry: None,
             comment: None,
             // The table does not exist yet. Oid 0 is no table in PostgreSQL.
@@ -105,17 +122,23 @@ impl Partition {
     }
 
     pub(crate) fn is_held(&self) -> bool {
-        let marker = self.marker.as_ref();
-        self.has_saved_rows || marker.is_some_and(|marker| !marker.holds.is_empty())
+        !self.holds().is_empty()
     }
 
-    /// The held days with their reasons. A hold that has outlived its comment has no reason.
+    /// The held days with their reasons, as the partition's comment lists them. If it lists none,
+    /// saved rows that are not released prove a hold whose reason is lost.
     pub(crate) fn holds(&self) -> BTreeMap<Day, String> {
-        match (&self.marker, self.range.day()) {
-            (Some(marker), _) => marker.holds.clone(),
-            (None, Some(day)) if self.has_saved_rows => [(day, String::new())].into(),
-            (None, _) => BTreeMap::new(),
+        match (&self.marker, &self.saved_rows) {
+            (Some(marker), _) if !marker.holds.is_empty() => marker.holds.clone(),
+            (_, Some(saved)) if !saved.is_released() => [(saved.day, String::new())].into(),
+            _ => BTreeMap::new(),
         }
+    }
+
+    /// Whether a row that leaves the partition is saved.
+    pub(crate) fn is_saving(&self) -> bool {
+        let saved = self.saved_rows.as_ref();
+        self.hold_trigger == HoldTrigger::Intact && saved.is_some_and(|it| !it.is_released())
     }
 
     /// Whether the partition was detached and has lost inboxd's comment. A run neither attaches nor

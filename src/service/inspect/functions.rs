@@ -16,12 +16,17 @@ pub(crate) enum FixedFunction {
     KeepKey,
     NoteChange,
     CheckCtid,
-    /// It exists only while the inbox has a retention hold.
+    /// It exists only while a partition has the trigger of a retention hold.
     SaveRow,
 }
 
 impl FixedFunction {
-    pub(crate) const ALL: [Self; 3] = [Self::KeepKey, Self::NoteChange, Self::CheckCtid];
+    pub(crate) const ALL: [Self; 4] = [
+        Self::KeepKey,
+        Self::NoteChange,
+        Self::CheckCtid,
+        Self::SaveRow,
+    ];
 
     pub(crate) fn name(self, names: &ObjectNames) -> QualifiedName {
         match self {
@@ -53,8 +58,8 @@ impl FixedFunction {
                  DateStyle=iso IntervalStyle=postgres"
             }
         };
-        // A guard names its table itself. A run keeps only the functions in `ALL` up to date.
-        let names_table = !table.is_guarded() && Self::ALL.contains(&self);
+        // A guard names its table itself.
+        let names_table = !table.is_guarded();
         FunctionMarker {
             revision: REVISION,
             checksum: checksum(last_body(self.template()), attributes),

@@ -3,7 +3,8 @@
 
 use super::renamed_partitions::{is_renamed, present_names};
 use crate::service::inbox::{
-    DetachedBy, ObjectNames, Parent, Partition, PartitionRow, Range, Relation, SavedRows, Stage,
+    DetachedBy, HoldTrigger, ObjectNames, Parent, Partition, PartitionRow, Range, Relation,
+    SavedRows, SavedRowsState, Stage, Trigger,
 };
 
 /// Lists a table's partitions by range. `detached` has the detached partitions of all inboxes, and
@@ -42,32 +43,39 @@ pub(super) fn list(
         partitions.extend(partition_outside_parent(relation, row, names));
     }
 
-    if let Some(names) = names {
-        for saved in SavedRows::of_inbox(table).filter(|saved| !saved.is_released) {
-            note_hold(&mut partitions, &saved, names);
-        }
+    if let Some(objects) = &table.objects {
+        add_saved_rows(&mut partitions, table, &objects.names);
     }
 
     partitions.sort_by_key(|partition| partition.range);
     partitions
 }
 
-/// Notes the hold that saved rows prove, even if the partition has lost its comment, or has
-/// vanished together with its record.
-fn note_hold(partitions: &mut Vec<Partition>, saved: &SavedRows, names: &ObjectNames) {
-    if !partitions.iter().any(|it| saved.belongs_to(it)) {
-        partitions.push(Partition::gone(
-            names.partition(saved.day),
-            saved.day.into(),
-        ));
-    }
-    for partition in partitions.iter_mut().filter(|it| saved.belongs_to(it)) {
-        partition.has_saved_rows = true;
-        if let Some(marker) = &mut partition.marker
-            && marker.holds.is_empty()
-        {
-            marker.holds.insert(saved.day, String::new());
+/// Gives each partition its saved rows. Those that are not released also reveal a partition that
+/// has vanished together with its record.
+fn add_saved_rows(partitions: &mut Vec<Partition>, table: &Parent, names: &ObjectNames) {
+    let tables: Vec<SavedRows> = SavedRows::of_inbox(table).collect();
+    for saved in &tables {
+        if !saved.is_released() && !partitions.iter().any(|it| saved.belongs_to(it.range)) {
+            partitions.push(Partition::gone(
+                names.partition(saved.day),
+                saved.day.into(),
+            ));
         }
+    }
+
+    for partition in partitions {
+        let saved = tables.iter().find(|it| it.belongs_to(partition.range));
+        let had_saved_rows = partition
+            .marker
+            .as_ref()
+            .is_some_and(|it| it.has_saved_rows);
+        partition.has_lost_saved_rows = match saved {
+            Some(saved) => saved.state == SavedRowsState::Damaged,
+            // A dropped table takes the trigger along, and a renamed one does not.
+            None => had_saved_rows && partition.hold_trigger == HoldTrigger::Absent,
+        };
+        partition.saved_rows = saved.cloned();
     }
 }
 
@@ -147,8 +155,16 @@ fn partition_from_relation(
     row: Option<&PartitionRow>,
     names: Option<&ObjectNames>,
 ) -> Partition {
+    let hold_trigger = match relation.triggers.iter().find(|it| it.is_of_hold()) {
+        None => HoldTrigger::Absent,
+        Some(trigger) if names.map(Trigger::of_hold).as_ref() == Some(trigger) => {
+            HoldTrigger::Intact
+        }
+        Some(_) => HoldTrigger::Altered,
+    };
     Partition {
         stage,
+        hold_trigger,
         marker: relation.marker(),
         is_renamed: is_renamed(relation, range, names),
         expiry: row.and_then(|row| row.expiry),

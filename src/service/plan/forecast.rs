@@ -118,7 +118,7 @@ fn simulate_action(action: &Action, inbox: &mut Inbox, now: DateTime<Utc>) {
         | Action::Analyze(_)
         | Action::RemoveFilter { .. }
         | Action::SaveHeldRows(_)
-        | Action::RemoveSavedRows { .. }
+        | Action::RemoveHoldTrigger { .. }
         | Action::SetPrivileges
         | Action::RecordAttachments
         | Action::Adjust { .. }

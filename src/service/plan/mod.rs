@@ -24,7 +24,7 @@ pub(crate) use self::{
     freeze::forecast_freezes,
     overdue::{expiry_after_hold, expiry_after_run, overdue_at},
     rules::{plan, store_policy},
-    saved_rows::{remove_saved_rows, save_held_rows},
+    saved_rows::remove_hold_triggers,
     step::{Action, Conditions, Phase, Step, Target},
     stuck::{RemovalAttempt, long_stuck_since, stuck_after_run},
 };

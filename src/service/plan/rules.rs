@@ -36,7 +36,8 @@ use crate::service::inbox::{GuardState, Inbox, Stage};
 /// 10. While an undo has pinned the inbox to one partition, rules 4 and 6 to 9 do not apply.
 /// 11. After a deduplication gap or the restore of a dump, the doubled messages are counted once no
 ///     further one can be doubled.
-/// 12. The rows that leave a held partition are saved in a table, which goes after the release.
+/// 12. The rows that leave a held partition are saved in a table until the release. That table is
+///     dropped or kept together with the partition.
 pub(crate) fn plan(inbox: &Inbox, conditions: Conditions) -> Vec<Step> {
     if conditions.is_paused {
         return plan_during_pause(inbox, conditions);
@@ -69,7 +70,7 @@ pub(crate) fn plan(inbox: &Inbox, conditions: Conditions) -> Vec<Step> {
     steps.extend(repair::triggers_and_keys(inbox));
     steps.extend(repair::properties(inbox));
     steps.extend(saved_rows::save_held_rows(inbox));
-    steps.extend(saved_rows::remove_saved_rows(inbox));
+    steps.extend(saved_rows::remove_hold_triggers(inbox, &steps));
     steps.extend(count::count_doubled(inbox, conditions.now));
 
     // The sort is stable, so a reset stays before the closing, and a detach before its drop.

@@ -1,41 +1,42 @@
-//! Plans to save the rows that leave a held partition, and to remove them after the release.
+//! Plans the trigger that saves the rows which leave a held partition.
 
 use super::{Action, Phase, Step};
-use crate::service::inbox::{Inbox, Partition, SavedRows, Trigger};
+use crate::service::inbox::{HoldTrigger, Inbox, Partition};
 
-/// Plans the table and the trigger for each held partition that lacks one of them.
-pub(crate) fn save_held_rows(inbox: &Inbox) -> Vec<Step> {
-    let table = &inbox.parent;
-    let Some(objects) = table.objects.as_ref().filter(|_| table.takes_triggers()) else {
-        return Vec::new();
-    };
-    let trigger = Trigger::of_hold(&objects.names);
-    let has_trigger = |partition: &Partition| {
-        let mut relations = table.attached();
-        relations.any(|it| it.oid == partition.oid && it.triggers.contains(&trigger))
+/// Plans to begin saving for each held partition, or to restore what would reveal a loss of its
+/// saved rows. A detached partition is included, so that no row leaves it once it is back.
+pub(super) fn save_held_rows(inbox: &Inbox) -> Vec<Step> {
+    let reveals_loss = |partition: &Partition| {
+        let (marker, saved) = (partition.marker.as_ref(), partition.saved_rows.as_ref());
+        marker.is_some_and(|it| it.has_saved_rows) && saved.is_some_and(|it| it.has_change_trigger)
     };
 
     let reason = "the partition has a retention hold";
     inbox
-        .attached()
-        .filter(|partition| partition.is_held() && partition.marker.is_some())
-        .filter(|partition| !(partition.has_saved_rows && has_trigger(partition)))
+        .partitions_that_must_save()
+        .filter(|partition| !(partition.is_saving() && reveals_loss(partition)))
+        .filter(|_| inbox.parent.objects.is_some())
         .map(|partition| Action::SaveHeldRows(partition.into()))
         .map(|action| Step::new(inbox, Phase::Adjust, action, reason))
         .collect()
 }
 
-/// Plans to remove the saved rows of each hold that was released, and has not been placed again.
-pub(crate) fn remove_saved_rows(inbox: &Inbox) -> Vec<Step> {
-    let is_held_again = |saved: &SavedRows| {
-        let mut partitions = inbox.partitions.iter();
-        partitions.any(|partition| partition.is_held() && saved.belongs_to(partition))
+/// Plans to drop the trigger of each released hold, unless one of the `planned` steps removes its
+/// partition. Until then, the trigger saves nothing.
+pub(crate) fn remove_hold_triggers(inbox: &Inbox, planned: &[Step]) -> Vec<Step> {
+    let is_removed = |partition: &Partition| {
+        let mut removals = planned.iter().filter(|step| step.phase == Phase::Remove);
+        removals.any(|step| *step.table() == partition.name)
     };
 
     let reason = "the retention hold was released";
-    SavedRows::of_inbox(&inbox.parent)
-        .filter(|saved| saved.is_released && !is_held_again(saved))
-        .map(|saved| Action::RemoveSavedRows { table: saved.table })
+    inbox
+        .attached()
+        .filter(|partition| partition.hold_trigger != HoldTrigger::Absent)
+        .filter(|partition| partition.marker.is_some() && !partition.is_held())
+        .filter(|partition| !is_removed(partition))
+        .map(|partition| partition.name.clone())
+        .map(|table| Action::RemoveHoldTrigger { table })
         .map(|action| Step::new(inbox, Phase::RemoveFilter, action, reason))
         .collect()
 }

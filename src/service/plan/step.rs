@@ -94,7 +94,7 @@ impl Step {
             | Action::Open(_)
             | Action::Close { .. }
             | Action::RemoveFilter { .. }
-            | Action::RemoveSavedRows { .. }
+            | Action::RemoveHoldTrigger { .. }
             | Action::SetPrivileges
             | Action::Adjust { .. }
             | Action::RepairGuard
@@ -109,7 +109,7 @@ impl Step {
     pub(crate) fn table(&self) -> &QualifiedName {
         if let Action::Adjust { table }
         | Action::RemoveFilter { table }
-        | Action::RemoveSavedRows { table } = &self.action
+        | Action::RemoveHoldTrigger { table } = &self.action
         {
             return table;
         }
@@ -189,8 +189,9 @@ pub(crate) enum Action {
     Analyze(Target),
     /// Create the table and the trigger that save the rows which leave a held partition.
     SaveHeldRows(Target),
-    /// Drop the trigger and the saved rows of a released hold.
-    RemoveSavedRows {
+    /// Drop the trigger of a released hold.
+    #[serde(alias = "remove_saved_rows")] // in the stored runs of function revision 4
+    RemoveHoldTrigger {
         table: QualifiedName,
     },
     SetPrivileges,
@@ -226,7 +227,7 @@ struct ActionFields {
     /// The partition that the step changes.
     partition: Option<String>,
     range: Option<Range>,
-    /// For `adjust`, `remove_filter` and `remove_saved_rows`, the table that the step changes.
+    /// For `adjust`, `remove_filter` and `remove_hold_trigger`, the table that the step changes.
     table: Option<String>,
     /// For `open`, the first day that accepts new rows.
     first_open: Option<String>,
@@ -257,7 +258,7 @@ impl Action {
             Self::Freeze(_) => "freeze",
             Self::Analyze(_) => "analyze",
             Self::SaveHeldRows(_) => "save the rows that leave",
-            Self::RemoveSavedRows { .. } => "remove the saved rows",
+            Self::RemoveHoldTrigger { .. } => "remove the trigger of the released hold on",
             Self::SetPrivileges => "set privileges for",
             Self::Adjust { .. } => "adjust",
             Self::RepairGuard => "repair the guard trigger of",
@@ -308,7 +309,7 @@ pub(crate) enum Phase {
     /// Close the past partitions, and build their filter. It comes late, because it reads whole
     /// partitions.
     Close,
-    /// Remove what is no longer needed: an old filter, or the saved rows of a released hold.
+    /// Remove what is no longer needed: an old filter, or the trigger of a released hold.
     RemoveFilter,
     /// Count the messages that a deduplication gap has doubled.
     Count,

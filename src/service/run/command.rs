@@ -2,7 +2,11 @@
 
 use std::fmt;
 
-use crate::service::{format, inbox::QualifiedName, postgres::Database};
+use crate::service::{
+    format,
+    inbox::{Day, QualifiedName},
+    postgres::Database,
+};
 
 /// A command line. It is displayed in backticks. `--config` is added only when the text is printed.
 #[derive(Debug, Clone, Default)]
@@ -43,6 +47,16 @@ impl Command {
     pub(crate) fn release(&self, partition: &QualifiedName) -> Self {
         self.with("release")
             .with(format::shell_word(&partition.to_string()))
+    }
+
+    /// Returns the advice for a hold that has not got the lock with which it begins to save rows.
+    pub(crate) fn advice_to_hold(&self, inbox: &QualifiedName, day: Day) -> String {
+        let hold = self.with("hold").with(day).with_inbox(inbox);
+        format!(
+            "Run {}, which waits longer than schedule.lock_timeout. Consumers may have to wait \
+             that long too. If a transaction has been left open, end it first",
+            hold.with("--lock-timeout 10s")
+        )
     }
 
     /// Returns the advice on ending a pause, which may protect a replication that a run would stop.

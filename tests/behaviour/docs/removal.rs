@@ -13,7 +13,7 @@ fn steps() -> [String; 2] {
 }
 
 #[tokio::test]
-async fn the_steps_leave_only_small_functions_of_an_inbox_and_then_nothing_of_inboxd() {
+async fn the_steps_leave_no_object_with_the_name_of_an_inbox_and_then_nothing_of_inboxd() {
     let [remove_inbox, remove_inboxd] = steps();
     let scenario = Scenario::empty().await;
     let empty = scenario.app.objects().await;
@@ -23,11 +23,10 @@ async fn the_steps_leave_only_small_functions_of_an_inbox_and_then_nothing_of_in
 
     let table = "create table inbox (message_id uuid primary key, topic text)";
     let table_with_row = format!("{table}; {}", insert(1));
-    let of_uuidv7 = ["inbox_check_ctid", "inbox_note_change"];
-    for (setup, command, expected) in [
-        ("", ["init", "--keep-while=topic = 'open'"], &[][..]),
-        (&table_with_row, ["adopt", "--yes"], &[]),
-        ("", ["init", UUIDV7], &of_uuidv7),
+    for (setup, command) in [
+        ("", ["init", "--keep-while=topic = 'open'"]),
+        (&table_with_row, ["adopt", "--yes"]),
+        ("", ["init", UUIDV7]),
     ] {
         scenario.app.execute(setup).await;
         scenario
@@ -41,7 +40,7 @@ async fn the_steps_leave_only_small_functions_of_an_inbox_and_then_nothing_of_in
         scenario.live_days(1).await;
         let mut left = scenario.app.objects().await;
         left.retain(|name| name == "inbox" || name.starts_with("inbox_"));
-        assert_eq!(left, expected);
+        assert_eq!(left, [""; 0]);
         let consumers = "select count(*) from inboxd.consumers";
         assert_eq!(scenario.app.value::<i64>(consumers).await, 0);
         assert_eq!(scenario.problems().await, [""; 0]);

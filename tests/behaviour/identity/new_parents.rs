@@ -148,6 +148,8 @@ async fn a_new_parent_that_gets_new_names_takes_the_saved_rows_along() {
     assert_eq!(attempt(&scenario.app, saved).await, Ok(2));
 
     scenario.ok(&["release", "2027-03-01"]).await;
+    scenario.skip_days(8);
+    endure_days(&scenario, 3).await;
     let left = "select from pg_class where relname ~ '_held_'";
     assert_eq!(attempt(&scenario.app, left).await, Ok(0));
 }

@@ -1,7 +1,7 @@
 //! Subscribers on another server, with the commands of docs/replication.md.
 
 use super::*;
-use crate::support::{Server, eventually, traffic::CREATE_WORK};
+use crate::support::{Server, eventually, scenario::attempt, traffic::CREATE_WORK};
 
 /// A stepped clock would end the connection between the two servers.
 const SETTINGS: [(&str, &str); 4] = [
@@ -183,9 +183,11 @@ async fn a_move_to_another_server_keeps_every_message_and_the_maintenance() {
     let condition = "Unless the pause protects a logical replication";
     assert!(status.stdout.contains(condition), "{status:?}");
 
+    drop(service);
+    pair.follow(heading, 1, new).await;
     let first = log.acknowledged.last().unwrap() + 1;
     let traffic = Traffic::start(&new.app, usual_claim, first).await;
-    pair.follow(heading, 1, new).await;
+    pair.follow(heading, 2, new).await;
     new.skip_days(1);
     assert!(!new.run().await.done("create").is_empty());
     traffic.assert_processed_once(&new.admin).await;
@@ -201,6 +203,59 @@ async fn a_move_to_another_server_keeps_every_message_and_the_maintenance() {
             .contains("has 0 messages that were processed twice"),
         "{count}"
     );
+}
+
+#[tokio::test]
+#[ignore = "slow"]
+async fn a_move_to_another_server_keeps_the_holds_and_the_policy_and_saves_no_row_twice() {
+    let pair = Pair::new().await;
+    let (old, new) = (&pair.publisher, &pair.subscriber);
+    let heading = "Moving to another server";
+    let redeliver = async |scenario: &Scenario, day: &str| {
+        let duplicates = format!(
+            "insert into inbox (message_id, topic)
+             select message_id, topic from inbox_2027_03_{day} limit 10 on conflict do nothing"
+        );
+        assert_eq!(attempt(&scenario.app, &duplicates).await, Ok(0));
+    };
+    let saved = async |day: &str| attempt(&new.app, &format!("table inbox_held_202703{day}")).await;
+    old.ok(&["hold", "2027-03-01", "--reason=audit"]).await;
+    pair.follow(heading, 0, old).await;
+    new.wait_for("select where (select bool_and(srsubstate = 'r') from pg_subscription_rel)")
+        .await;
+
+    redeliver(old, "01").await;
+    let hold = ["hold", "2027-03-02", "--reason=appeal"];
+    old.inboxd(&hold).run().await.fails(1, "is kept, but");
+    let change = ["--retention=30d", "--keep-while=topic = 'test'"];
+    old.ok(&[&["policy", "--all"][..], &change].concat()).await;
+    old.admin
+        .execute("insert into work (number) values (-1)")
+        .await;
+    new.wait_for("select from work where number = -1").await;
+    assert_eq!(saved("01").await, Ok(10));
+
+    // Consumers use the new server while it is still a subscriber.
+    pair.follow(heading, 1, new).await;
+    new.ok(&hold[..2]).await;
+    for day in ["01", "02"] {
+        redeliver(new, day).await;
+    }
+    pair.follow(heading, 2, new).await;
+    assert_eq!((saved("01").await, saved("02").await), (Ok(20), Ok(10)));
+
+    let kept = async |scenario: &Scenario| {
+        let status = scenario.inboxd(&["status", "--json"]).run().await.json();
+        ["holds", "policy"].map(|field| status["inboxes"][0][field].clone())
+    };
+    assert_eq!(kept(new).await, kept(old).await);
+    assert_eq!(new.problems().await, [""; 0]);
+    new.skip_days(31);
+    for _ in 0..3 {
+        new.skip_days(1);
+        new.inboxd(&["run"]).run().await;
+    }
+    assert!(new.is_attached("inbox_2027_03_03").await);
 }
 
 #[tokio::test]

@@ -1,4 +1,9 @@
-//! A hold loses no row: those that leave its partition are saved until the release.
+//! A hold loses no row: those that leave its partition are saved, and stay as long as it does.
+
+mod beginning;
+mod ending;
+mod model;
+mod tenants;
 
 use crate::support::{
     Database,
@@ -56,7 +61,7 @@ fn delete(number: u32) -> String {
 }
 
 #[tokio::test]
-async fn replayed_and_deleted_rows_stay_until_the_release_and_then_go_with_their_day() {
+async fn replayed_and_deleted_rows_are_saved_until_the_release_and_go_with_their_day() {
     for (mode, expected) in [(GUARDED, &[1, 2][..]), (UUIDV7, &[2])] {
         let scenario = second_day(mode).await;
         assert_eq!(objects_of_holds(&scenario).await, [""; 0]);
@@ -76,55 +81,10 @@ async fn replayed_and_deleted_rows_stay_until_the_release_and_then_go_with_their
         assert_eq!(saved(&scenario).await, expected, "after a test insert");
 
         scenario.ok(RELEASE).await;
-        assert_eq!(objects_of_holds(&scenario).await, [""; 0]);
+        assert_eq!(attempt(&scenario.app, &delete(3)).await, Ok(1));
+        assert_eq!(saved(&scenario).await, expected);
         assert_eq!(scenario.run().await.done("drop"), [FIRST_PARTITION]);
-    }
-}
-
-#[tokio::test]
-async fn a_run_finishes_a_hold_and_a_release_that_could_not_get_their_locks() {
-    let scenario = second_day(GUARDED).await;
-    let update = format!("update {FIRST_PARTITION} set topic = 'busy'");
-    let writer = scenario.open_transaction(&update).await;
-    let text = scenario.ok(HOLD).await.stdout;
-    assert!(text.contains("not saved until"), "{text}");
-    assert_eq!(scenario.problems().await, [NOT_SAVED]);
-    commit(writer).await;
-    scenario.follow_remedy().await;
-    assert_eq!(scenario.deliver(1).await, Ok(0));
-
-    // A new hold takes over the rows that the release could not remove.
-    let reader = scenario.open_transaction(&format!("table {SAVED}")).await;
-    scenario.ok(RELEASE).await;
-    commit(reader).await;
-    scenario.ok(HOLD).await;
-    assert_eq!(scenario.run().await.steps(), [""; 0]);
-    assert_eq!(scenario.deliver(2).await, Ok(0));
-    assert_eq!(saved(&scenario).await, [1, 2]);
-
-    let reader = scenario.open_transaction("table inbox").await;
-    scenario.ok(RELEASE).await;
-    commit(reader).await;
-    scenario.run().await;
-    assert_eq!(objects_of_holds(&scenario).await, [""; 0]);
-}
-
-#[tokio::test]
-#[ignore = "slow"]
-async fn what_a_release_has_left_goes_with_an_undo_an_unmanage_or_a_dropped_inbox() {
-    let unmanage = &["unmanage", "--inbox=inbox"][..];
-    let undo = &["adopt", "--inbox=inbox", "--undo", "--yes"][..];
-    for (before, command) in [("", undo), ("", unmanage), ("drop table inbox", unmanage)] {
-        let scenario = second_day(GUARDED).await;
-        scenario.ok(HOLD).await;
-        let reader = scenario.open_transaction("table inbox").await;
-        scenario.ok(RELEASE).await;
-        commit(reader).await;
-        assert!(scenario.exists(SAVED).await);
-
-        scenario.app.execute(before).await;
-        scenario.ok(command).await;
-        assert_eq!(objects_of_holds(&scenario).await, [""; 0], "{command:?}");
+        assert_eq!(objects_of_holds(&scenario).await, [""; 0]);
     }
 }
 
@@ -158,7 +118,8 @@ async fn rows_are_saved_whatever_becomes_of_names_and_columns() {
     assert_eq!(drop, Err("2BP01".into()));
 
     scenario.ok(RELEASE).await;
-    assert_eq!(objects_of_holds(&scenario).await, [""; 0]);
+    scenario.run().await;
+    assert_eq!(objects_of_holds(&scenario).await, ["inbox_held_20270301"]);
 }
 
 #[tokio::test]
@@ -175,6 +136,7 @@ async fn a_dump_has_the_saved_rows_and_its_restore_saves_further_ones() {
     scenario.live_days(3).await;
     assert_eq!(saved(&scenario).await, [1, 2]);
     scenario.ok(RELEASE).await;
+    scenario.run().await;
     assert_eq!(objects_of_holds(&scenario).await, [""; 0]);
 }
 
@@ -246,12 +208,15 @@ async fn a_transaction_from_before_the_hold_must_retry_and_loses_no_row() {
     scenario.ok(HOLD).await;
     let during_first_hold = scenario.snapshot().await;
     scenario.ok(RELEASE).await;
+    let between_holds = scenario.snapshot().await;
     scenario.ok(HOLD).await;
-    for old in [before_any_hold, during_first_hold] {
-        assert_eq!(finish(old, &insert(1)).await, Err("40001".into()));
-    }
-    assert_eq!(finish(scenario.snapshot().await, &insert(1)).await, Ok(0));
-    assert_eq!(saved(&scenario).await, [1]);
+    let too_old = finish(before_any_hold, &insert(1)).await;
+    assert_eq!(too_old, Err("40001".into()));
+
+    // These see the table, which stays from one hold to the next.
+    assert_eq!(finish(during_first_hold, &insert(1)).await, Ok(0));
+    assert_eq!(finish(between_holds, &insert(2)).await, Ok(0));
+    assert_eq!(saved(&scenario).await, [1, 2]);
 }
 
 #[tokio::test]
@@ -316,13 +281,18 @@ async fn a_held_message_cannot_be_forgotten_even_in_a_partition_of_the_adopted_t
     };
     forget(3).await.success();
     scenario.ok(&["release", "2027-02-10"]).await;
-    forget(2).await.fails(1, "has a retention hold");
+    for number in [1, 2] {
+        forget(number).await.fails(1, "has a retention hold");
+    }
     let saved = saved_in(&scenario.app, "inbox_held_20270228").await;
     assert_eq!(saved, [1]);
 
     scenario.ok(&["release", "2027-02-11"]).await;
-    forget(2).await.success();
-    assert_eq!(objects_of_holds(&scenario).await, [""; 0]);
+    for number in [1, 2] {
+        forget(number).await.success();
+    }
+    let saved = saved_in(&scenario.app, "inbox_held_20270228").await;
+    assert_eq!(saved, [0; 0]);
 }
 
 #[tokio::test]
@@ -361,7 +331,7 @@ async fn the_release_of_a_dropped_and_expired_day_ends_its_alarm() {
     assert_eq!(scenario.problems().await, [GONE]);
     scenario.ok(RELEASE).await;
     assert_eq!(scenario.problems().await, [""; 0]);
-    assert_eq!(objects_of_holds(&scenario).await, [""; 0]);
+    assert!(scenario.exists(SAVED).await);
 }
 
 #[tokio::test]
@@ -370,8 +340,8 @@ async fn a_hold_adds_no_table_to_a_publication_during_a_pause() {
     let publish = "create publication everything for all tables";
     scenario.admin.execute(publish).await;
     scenario.ok(&["pause", "--for=1h"]).await;
-    let text = scenario.ok(HOLD).await.stdout;
-    assert!(text.contains("a publication would include"), "{text}");
+    let hold = scenario.inboxd(HOLD).run().await;
+    hold.fails(1, "a publication would include");
     scenario.run().await;
     assert!(!scenario.exists(SAVED).await);
     assert!(scenario.problems().await.contains(&NOT_SAVED.into()));
@@ -401,14 +371,16 @@ async fn neither_an_undo_nor_the_end_of_a_dropped_inbox_takes_the_rows_of_a_hold
     undo.run().await.fails(1, "has a retention hold");
 
     scenario.app.execute("drop table inbox").await;
-    scenario.ok(&["unmanage", "--inbox=inbox"]).await;
+    let text = scenario.ok(&["unmanage", "--inbox=inbox"]).await.stdout;
+    assert!(text.contains(&format!("stay in {SAVED}")), "{text}");
     assert_eq!(saved(&scenario).await, [1]);
 }
 
 #[tokio::test]
-async fn the_release_of_a_day_that_is_in_an_archive_leaves_nothing() {
+async fn the_release_of_a_day_that_is_in_an_archive_stops_the_saving_and_drops_nothing() {
     let scenario = second_day(GUARDED).await;
     scenario.ok(HOLD).await;
+    scenario.app.execute(&delete(1)).await;
     scenario.live_days(2).await;
     let archive = format!(
         "create table archive (like inbox) partition by range (inbox_day);
@@ -418,7 +390,8 @@ async fn the_release_of_a_day_that_is_in_an_archive_leaves_nothing() {
     scenario.app.execute(&archive).await;
 
     scenario.ok(RELEASE).await;
-    assert_eq!(objects_of_holds(&scenario).await, [""; 0]);
-    assert_eq!(attempt(&scenario.app, "table archive").await, Ok(3));
+    scenario.live_days(1).await;
+    assert_eq!(attempt(&scenario.app, "delete from archive").await, Ok(2));
+    assert_eq!(saved(&scenario).await, [1]);
     assert_eq!(scenario.problems().await, [""; 0]);
 }

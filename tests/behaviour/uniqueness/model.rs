@@ -282,12 +282,11 @@ impl<'a> World<'a> {
                 .run(),
         );
         tokio::time::sleep(Duration::from_millis(delay_ms)).await;
-        if inboxd(&self.database, &["hold", &day.to_string()])
+        let hold = inboxd(&self.database, &["hold", &day.to_string()])
             .run()
-            .await
-            .code
-            == Some(0)
-        {
+            .await;
+        // A hold that cannot begin to save rows fails, but keeps its partition.
+        if hold.code == Some(0) || hold.stderr.contains("is kept, but") {
             self.held.insert(day);
 
             self.protected

@@ -61,7 +61,7 @@ pub(super) async fn plan_locked_statements(
     let mut skippable = Vec::new();
     let mut statements = vec![
         detach_only_partition_sql(parent, partition),
-        triggers::drop_from_partition_sql(&partition.name),
+        triggers::drop_change_trigger_sql(&partition.name),
     ];
     // The partition's indexes move to the inbox's schema with it. Their final names are taken there
     // until the parent is dropped, so each gets a temporary name first.

@@ -172,16 +172,20 @@ end",
 }
 
 /// Drops the guard's functions, sequence and filters, once no inbox uses them. A failure is only
-/// logged, because the table is ordinary by then.
+/// logged, because the table is ordinary by then. Returns the tables of saved rows, which stay.
 ///
 /// This has a transaction of its own. After a rollback to a savepoint, a consumer keeps its lock on
 /// the sequence but not on the table, so a wait for it with the table locked would deadlock.
-pub(super) async fn drop_guard(session: &mut Session, table: &Parent) {
-    if let Err(error) = leftovers::drop_all(session, &table.name).await {
-        let cause = error.detail.unwrap_or(error.message);
-        tracing::warn!(
-            "the guard trigger's functions and other objects are no longer used, but could not be \
-             dropped: {cause}. Run the undo again later to drop them"
-        );
+pub(super) async fn drop_guard(session: &mut Session, table: &Parent) -> Vec<QualifiedName> {
+    match leftovers::drop_all(session, &table.name).await {
+        Ok(clean_up) => clean_up.saved_rows,
+        Err(error) => {
+            let cause = error.detail.unwrap_or(error.message);
+            tracing::warn!(
+                "the guard trigger's functions and other objects are no longer used, but could not \
+                 be dropped: {cause}. Run the undo again later to drop them"
+            );
+            Vec::new()
+        }
     }
 }

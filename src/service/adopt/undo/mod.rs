@@ -80,6 +80,8 @@ pub(crate) struct Undone {
     pub(crate) differences: Vec<String>,
     /// The command that makes the same inbox again. `None` if the table was no inbox.
     pub(crate) adopt_again: Option<String>,
+    /// The tables with the rows that retention holds have saved. They stay.
+    pub(crate) saved_rows: Vec<QualifiedName>,
 }
 
 impl Undo {
@@ -199,16 +201,18 @@ impl Undo {
         }
         if !table.is_guarded() {
             // An undo that was killed after its last step has left the guard behind.
-            give_back::drop_guard(session, &table).await;
-            return Ok(Undone::default());
+            return Ok(Undone {
+                saved_rows: give_back::drop_guard(session, &table).await,
+                ..Undone::default()
+            });
         }
 
         self.pin_inbox(session, &progress).await?;
         match self.finish_after_pin(session, &progress).await {
-            Ok(undone) => {
-                give_back::drop_guard(session, &table).await;
-                Ok(undone)
-            }
+            Ok(undone) => Ok(Undone {
+                saved_rows: give_back::drop_guard(session, &table).await,
+                ..undone
+            }),
             Err(error) => Err(self.explain_resume_and_cancel(error)),
         }
     }
@@ -227,6 +231,7 @@ impl Undo {
             has_changed: true,
             differences: differences.iter().map(ToString::to_string).collect(),
             adopt_again: Some(adopt_again(&self.context.database, &inbox).line()),
+            ..Undone::default()
         })
     }
 
@@ -333,7 +338,7 @@ impl Undo {
     ) -> Result<Inbox> {
         loop {
             let inbox = self.lock_and_observe(session).await?;
-            steps::remove_saved_rows(session, &inbox).await?;
+            steps::remove_hold_triggers(session, &inbox).await?;
             let Some(&partition) = pin::other_partitions(&inbox).first() else {
                 return Ok(inbox);
             };

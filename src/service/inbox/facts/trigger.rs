@@ -3,7 +3,7 @@
 //! - `inboxd_guard` finds duplicates, and `inboxd_key` and `inboxd_day` reject updates of the key
 //!   and the day;
 //! - `inboxd_update` and `inboxd_delete` reject statements that select rows by `ctid` alone;
-//! - `inboxd_change` records a truncated partition or a modified filter table;
+//! - `inboxd_change` records a truncated partition, a modified filter table, or lost saved rows;
 //! - `inboxd_hold` saves the rows that leave a held partition.
 
 use serde::Deserialize;
@@ -67,6 +67,15 @@ impl Trigger {
         Self {
             has_condition: true,
             ..Self::new(HOLD, names.save_row(), ROW | DELETE)
+        }
+    }
+
+    /// The trigger that records a loss of saved rows during their hold.
+    pub(crate) fn of_saved_rows_changes(names: &ObjectNames) -> Self {
+        Self {
+            kind: BEFORE | DELETE | TRUNCATE,
+            has_condition: true,
+            ..Self::of_partition_changes(names)
         }
     }
 

@@ -7,7 +7,7 @@ use serde::Deserialize;
 
 use crate::service::{
     error::Result,
-    inbox::Inbox,
+    inbox::{Inbox, SavedRows},
     postgres::{Session, Sql, citus, sql_file},
 };
 
@@ -47,7 +47,7 @@ impl Statistics {
 pub(crate) enum Refresh {
     /// The counters and the sizes of all tables. This is needed after a change of the catalog.
     Everything,
-    /// The counters that may have changed, and only the size of today's partition.
+    /// The counters that may have changed, and only the sizes of today and of saved rows.
     Changes,
 }
 
@@ -71,6 +71,9 @@ pub(crate) async fn update(
             Refresh::Changes if is_distributed => {}
             Refresh::Everything => request.add_all(inbox),
             Refresh::Changes => request.add_changes(inbox, known, now),
+        }
+        for saved in SavedRows::of_inbox(&inbox.parent) {
+            request.add_with_size(saved.oid);
         }
     }
     rows.extend(request.send(session).await?);

@@ -1,96 +1,122 @@
-//! The table, the trigger and the function that save the rows which leave a held partition.
+//! The table, the triggers and the function that save the rows which leave a held partition.
 
-use super::{alter, comments, functions, grants};
+use super::{comments, functions, grants, lock_limits, triggers};
 use crate::service::{
-    inbox::{Inbox, Partition, QualifiedName, SavedRows},
+    inbox::{Day, Inbox, Partition, QualifiedName, SavedRows, SavedRowsState, Stage},
     inspect::FixedFunction,
     postgres::{Sql, sql, sql_file},
 };
 
-/// Creates the table, which those can read who can read the partitions.
-pub(crate) fn create_table_sql(inbox: &Inbox, table: &QualifiedName) -> Vec<Sql> {
-    let mut statements = vec![sql!(
-        sql_file!("holds/create_table"),
+/// Prepares the function, and the table that those can read who can read the partitions. The
+/// statements block nobody.
+pub(crate) fn prepare_sql(inbox: &Inbox, partition: &Partition, day: Day) -> Vec<Sql> {
+    let names = inbox.object_names();
+    let table = names.saved_rows(day);
+    let state = if partition.has_lost_saved_rows {
+        SavedRowsState::Damaged
+    } else {
+        SavedRowsState::Held
+    };
+
+    // If the partition has been saving to a table that somebody has renamed, that one is theirs.
+    let mut statements = vec![release_sql(inbox, partition, day)];
+    statements.push(sql!(
+        sql_file!("holds/prepare_table"),
         table,
         table_name = table.quoted(),
-        comment = SavedRows::comment(false),
-    )];
-    if inbox.parent.has_row_security {
-        statements.push(alter::enable_row_security_sql(table));
-    }
-    statements.extend(grants::restrict_sql(&inbox.parent, vec![table]));
-    statements
-}
-
-/// Creates the trigger and its function. The condition is always true. It tells the function where
-/// to save, and makes PostgreSQL refuse a plain `drop` of that table.
-pub(crate) fn create_trigger_sql(
-    inbox: &Inbox,
-    partition: &QualifiedName,
-    table: &QualifiedName,
-) -> Vec<Sql> {
-    let names = inbox.object_names();
-    let mut statements = functions::create_sql(FixedFunction::SaveRow, &inbox.parent, &names);
-    statements.push(sql!(
-        "create or replace trigger inboxd_hold after delete on {partition}
-         for each row when ({table}::regclass is not null) execute function {function}();
-         alter table {partition} enable always trigger inboxd_hold",
-        partition,
-        table = table.quoted(),
-        function = names.save_row(),
+        linked = linked_table_sql(partition),
+        has_row_security = inbox.parent.has_row_security,
+        comment = state.to_comment(),
+    ));
+    statements.extend(grants::restrict_sql(&inbox.parent, vec![&table]));
+    statements.extend(functions::create_sql(
+        FixedFunction::SaveRow,
+        &inbox.parent,
+        &names,
     ));
     statements
 }
 
-pub(crate) fn drop_trigger_sql(partition: &QualifiedName) -> Sql {
+/// Creates the triggers. The transaction must have locked the partition against writers.
+pub(crate) fn create_triggers_sql(inbox: &Inbox, partition: &QualifiedName, day: Day) -> Sql {
+    let names = inbox.object_names();
     sql!(
-        "drop trigger if exists inboxd_hold on {partition}",
-        partition
+        sql_file!("holds/triggers"),
+        partition,
+        table = names.saved_rows(day),
+        table_name = names.saved_rows(day).quoted(),
+        save_row = names.save_row(),
+        note_change = names.note_change(),
     )
 }
 
-/// Marks a partition's saved rows as released. It looks for their table itself, because a run may
-/// have created that since the inbox was read.
-pub(crate) fn release_sql(inbox: &Inbox, partition: &Partition) -> Option<Sql> {
-    let table = inbox.object_names().saved_rows(partition.range.day()?);
+/// Stops the saving, and blocks nobody.
+pub(crate) fn release_sql(inbox: &Inbox, partition: &Partition, day: Day) -> Sql {
+    sql!(
+        sql_file!("holds/release"),
+        table_name = inbox.object_names().saved_rows(day).quoted(),
+        linked = linked_table_sql(partition),
+        released = SavedRowsState::Released.to_comment(),
+    )
+}
+
+fn linked_table_sql(partition: &Partition) -> Sql {
+    sql!(
+        sql_file!("holds/linked_table"),
+        partition_name = partition.name.quoted()
+    )
+}
+
+/// Accepts that some saved rows were lost during a hold, which continues.
+pub(crate) fn forget_loss_sql(saved: &SavedRows) -> Sql {
+    sql!(
+        "comment on table {table} is {comment}",
+        table = saved.table,
+        comment = SavedRowsState::Held.to_comment(),
+    )
+}
+
+pub(crate) fn drop_trigger_sql(inbox: &Inbox, partition: &QualifiedName) -> [Sql; 2] {
+    let drop = sql!(
+        "drop trigger if exists inboxd_hold on {partition}",
+        partition
+    );
+    [drop, drop_unused_function_sql(inbox)]
+}
+
+/// Drops the saved rows of a partition that this transaction has dropped, unless another partition
+/// of the same day still exists. It fails at once if they are being read.
+pub(crate) fn drop_table_sql(inbox: &Inbox, partition: &Partition) -> Option<Sql> {
+    let saved = partition.saved_rows.as_ref()?;
+    let of_same_day = inbox.partitions.iter();
+    let of_same_day: Vec<u32> = of_same_day
+        .filter(|other| other.stage != Stage::Gone && saved.belongs_to(other.range))
+        .map(|other| other.oid)
+        .collect();
     Some(sql!(
         "do $body$ begin
-           if obj_description(to_regclass({table_name}), 'pg_class') = {held} then
-             comment on table {table} is {released};
+           if obj_description({oid}, 'pg_class') is not null
+             and not exists (select from pg_class where oid in ({of_same_day}))
+           then
+             {drop};
            end if;
          end $body$",
-        table,
-        table_name = table.quoted(),
-        held = SavedRows::comment(false),
-        released = SavedRows::comment(true),
+        oid = saved.oid,
+        of_same_day,
+        drop = Sql::join(lock_limits::drop_table_sql(&saved.table), "; "),
     ))
 }
 
-/// Drops the saved rows of a released hold, whose trigger is gone.
-pub(crate) fn drop_table_sql(inbox: &Inbox, table: &QualifiedName) -> Vec<Sql> {
-    let drop = sql!(
-        sql_file!("holds/drop_table"),
-        table,
-        table_name = table.quoted(),
-        released = SavedRows::comment(true),
-    );
-    vec![drop, drop_unused_function_sql(inbox)]
+/// Makes saved rows an ordinary table, because their partition is kept or is lost.
+pub(crate) fn give_up_sql(table: &QualifiedName) -> Vec<Sql> {
+    let mut statements = lock_limits::lock_if_unused_sql(table);
+    statements.push(triggers::drop_change_trigger_sql(table));
+    statements.push(comments::unmark_sql(table));
+    statements
 }
 
-/// Ends the hold of a partition that is lost. Its saved rows are all that is left of it, so they
-/// stay as an ordinary table.
-pub(crate) fn give_up_sql(inbox: &Inbox, lost: &Partition) -> Vec<Sql> {
-    match SavedRows::of_partition(lost, &inbox.parent) {
-        Some(saved) if !saved.is_released => vec![
-            comments::unmark_sql(&saved.table),
-            drop_unused_function_sql(inbox),
-        ],
-        Some(_) | None => Vec::new(),
-    }
-}
-
-/// All holds of an inbox share the function, so it goes with the last one.
-fn drop_unused_function_sql(inbox: &Inbox) -> Sql {
+/// All holds of an inbox share the function, so it goes with the last trigger.
+pub(crate) fn drop_unused_function_sql(inbox: &Inbox) -> Sql {
     sql!(
         "do $body$ begin
            drop function if exists {function}();

@@ -36,11 +36,8 @@ pub(crate) fn create_on_filter_sql(names: &ObjectNames, filter: &QualifiedName) 
     create_change_trigger_sql(names, filter, "insert or update or delete or truncate")
 }
 
-pub(crate) fn drop_from_partition_sql(partition: &QualifiedName) -> Sql {
-    sql!(
-        "drop trigger if exists inboxd_change on {partition}",
-        partition
-    )
+pub(crate) fn drop_change_trigger_sql(table: &QualifiedName) -> Sql {
+    sql!("drop trigger if exists inboxd_change on {table}", table)
 }
 
 /// Creates the change trigger for these events. It is `enable always`, because cleanup scripts

@@ -1,4 +1,5 @@
 //! Drops the filters, the sequence and the functions that an undo or a dropped table has left.
+//! Its saved rows stay, as ordinary tables.
 //!
 //! PostgreSQL records no dependency on the filter or the sequence. So everything is dropped in one
 //! transaction without `cascade`, which fails if a table still uses one of the functions.
@@ -11,6 +12,7 @@ use crate::service::{
     postgres::{
         Role, Script, Session, Sql,
         catalog::blockers::{self, Awaited},
+        ddl::saved_rows,
         sql_file,
     },
 };
@@ -22,33 +24,51 @@ const IF_IN_USE: &str = "If the inbox still exists under another name, it needs 
 /// A row of `sql/catalog/leftovers.sql`.
 #[derive(Deserialize, Serialize)]
 pub(crate) struct Leftover {
-    /// `table`, `sequence` or `function`.
+    /// `table`, `sequence`, `function` or `schema`.
     pub(crate) kind: String,
     pub(crate) name: String,
     #[serde(skip_serializing)]
     oid: u32,
     #[serde(skip_serializing)]
     owner: Identifier,
+    /// The object's name, if it is a table of saved rows.
+    #[serde(skip_serializing)]
+    saved_rows: Option<QualifiedName>,
 }
 
-/// Drops what the guard of the former inbox `name` has left, and returns those objects.
-pub(crate) async fn drop_all(session: &mut Session, name: &QualifiedName) -> Result<Vec<Leftover>> {
+/// The result of [`drop_all`].
+#[derive(Default)]
+pub(crate) struct CleanUp {
+    pub(crate) dropped: Vec<Leftover>,
+    pub(crate) saved_rows: Vec<QualifiedName>,
+}
+
+/// Drops what the former inbox `name` has left, except its saved rows.
+pub(crate) async fn drop_all(session: &mut Session, name: &QualifiedName) -> Result<CleanUp> {
     let table = [("table", name.to_string())];
     let mut leftovers: Vec<Leftover> = session
         .read_catalog(sql_file!("catalog/leftovers"), &table)
         .await?;
     let Some(owner) = leftovers.first().map(|first| first.owner.clone()) else {
-        return Ok(leftovers);
+        return Ok(CleanUp::default());
     };
     // If an earlier inbox of this name had another owner, the next call drops its objects.
     leftovers.retain(|object| object.owner == owner);
 
-    let drop = |it: &Leftover| Sql::from_catalog(&format!("drop {} {}", it.kind, it.name));
-    let script = Script::transaction(Role::Owner(owner), leftovers.iter().map(drop).collect());
-    match session.execute(&script).await {
-        Ok(()) => Ok(leftovers),
-        Err(error) => Err(name_obstacle(session, &leftovers, error).await),
+    let statements = leftovers.iter().flat_map(|it| match &it.saved_rows {
+        Some(table) => saved_rows::give_up_sql(table),
+        None => vec![Sql::from_catalog(&format!("drop {} {}", it.kind, it.name))],
+    });
+    let script = Script::transaction(Role::Owner(owner), statements.collect());
+    if let Err(error) = session.execute(&script).await {
+        return Err(name_obstacle(session, &leftovers, error).await);
     }
+
+    let kept = leftovers.extract_if(.., |it| it.saved_rows.is_some());
+    Ok(CleanUp {
+        saved_rows: kept.filter_map(|it| it.saved_rows).collect(),
+        dropped: leftovers,
+    })
 }
 
 async fn name_obstacle(session: &mut Session, objects: &[Leftover], error: Error) -> Error {

@@ -6,7 +6,7 @@
 
 use std::time::Instant;
 
-use super::{partitions::saved_rows, repairs::repair_guard};
+use super::repairs::repair_guard;
 use crate::service::{
     error::{Error, ErrorKind, Result},
     inbox::{Inbox, QualifiedName},
@@ -56,12 +56,10 @@ fn locks<'a>(action: &'a Action, inbox: &'a Inbox) -> Vec<(&'a QualifiedName, Lo
         Action::Drop(_) if !parent.foreign_keys.is_empty() => {
             locks.extend(related(AccessExclusive));
         }
-        Action::Adjust { table } => locks.push((table, AccessExclusive)),
-        Action::SaveHeldRows(target) => locks.push((&target.partition, ShareRowExclusive)),
-        Action::RemoveSavedRows { table } => {
-            let partitions = saved_rows::partitions_of(inbox, table);
-            locks.extend(partitions.map(|partition| (&partition.name, AccessExclusive)));
+        Action::Adjust { table } | Action::RemoveHoldTrigger { table } => {
+            locks.push((table, AccessExclusive))
         }
+        Action::SaveHeldRows(target) => locks.push((&target.partition, ShareRowExclusive)),
         Action::RestoreKey(target) => locks.push((&target.partition, AccessExclusive)),
         Action::RepairGuard => {
             locks.extend(repair_guard::lock_mode(inbox).map(|mode| (&parent.name, mode)));

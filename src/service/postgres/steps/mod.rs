@@ -49,6 +49,7 @@ use crate::service::{
 
 pub(crate) use self::{
     blocking::can_block_consumers,
+    partitions::saved_rows::describe_unsaved_rows,
     properties::{History, Properties},
     repairs::{
         count_doubled::doubled_messages_sql,
@@ -74,7 +75,7 @@ pub(crate) fn properties(action: &Action, inbox: &Inbox) -> Properties {
         Action::Keep(target) => drop_or_keep::properties_of_keep(inbox, target),
         Action::Freeze(_) => freeze::PROPERTIES,
         Action::Analyze(_) => analyze::PROPERTIES,
-        Action::SaveHeldRows(_) | Action::RemoveSavedRows { .. } => saved_rows::PROPERTIES,
+        Action::SaveHeldRows(_) | Action::RemoveHoldTrigger { .. } => saved_rows::PROPERTIES,
         Action::SetPrivileges => set_privileges::PROPERTIES,
         Action::Adjust { .. } => adjust::PROPERTIES,
         Action::RepairGuard => repair_guard::PROPERTIES,
@@ -110,9 +111,9 @@ pub(crate) async fn apply(session: &mut Session, action: &Action, inbox: &Inbox)
     .await
 }
 
-/// Removes the saved rows of all released holds, for a command after which no run may follow.
-pub(crate) async fn remove_saved_rows(session: &mut Session, inbox: &Inbox) -> Result<()> {
-    for step in plan::remove_saved_rows(inbox) {
+/// Removes the triggers of all released holds, for a command after which no run may follow.
+pub(crate) async fn remove_hold_triggers(session: &mut Session, inbox: &Inbox) -> Result<()> {
+    for step in plan::remove_hold_triggers(inbox, &[]) {
         let result = apply(session, &step.action, inbox).await;
         result.map_err(|error| error.context(step))?;
     }
@@ -149,7 +150,9 @@ async fn apply_once(session: &mut Session, action: &Action, inbox: &Inbox) -> Re
         Action::Freeze(target) => freeze::apply(session, inbox, target).await,
         Action::Analyze(target) => analyze::apply(session, inbox, target).await,
         Action::SaveHeldRows(target) => saved_rows::begin(session, inbox, target).await,
-        Action::RemoveSavedRows { table } => saved_rows::remove(session, inbox, table).await,
+        Action::RemoveHoldTrigger { table } => {
+            saved_rows::remove_trigger(session, inbox, table).await
+        }
         Action::SetPrivileges => set_privileges::apply(session, inbox).await,
         Action::Adjust { table } => adjust::apply(session, inbox, table).await,
         Action::RepairGuard => repair_guard::apply(session, inbox).await,

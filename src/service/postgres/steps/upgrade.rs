@@ -58,6 +58,7 @@ mod tests {
         "f8567a81e5b27d0877de03186f5c9b4dbbb29090259957556ea4a5dbec408de7",
         "0e33b05a38d36d0198c58758ae3c039dc1cce9310f459b9ae20b51b2b58dda45",
         "0e33b05a38d36d0198c58758ae3c039dc1cce9310f459b9ae20b51b2b58dda45",
+        "NEW",
     ];
 
     /// An inbox whose key has a column of each type that the guard hashes in a way of its own.

@@ -14,11 +14,15 @@ use crate::support::{
 const VERSION_0_8: &str = include_str!("../../fixtures/version_0_8.sql");
 
 /// Each also has the adopted table `orders`, the consumer role `billing`, and a shortened policy.
-const REVISIONS: [&str; 3] = [
+const REVISIONS: [&str; 4] = [
     include_str!("../../fixtures/revision_2.sql"),
     include_str!("../../fixtures/revision_3.sql"),
     include_str!("../../fixtures/revision_4.sql"),
+    include_str!("../../fixtures/revision_5.sql"),
 ];
+
+/// One day is held, and one is released. Each has three messages, of which one has been saved.
+const HOLDS_OF_REVISION_4: &str = include_str!("../../fixtures/revision_4_holds.sql");
 
 const SHORTENED: &str = "inbox: the retention period was shortened from 30 days to 1 day";
 const UNSAVED: &str = "inbox: the rows that leave a held partition are not being saved";
@@ -75,7 +79,7 @@ async fn the_inboxes_of_version_0_8_are_taken_over_under_traffic_with_their_filt
     assert_eq!(init.steps().len(), 3, "{init:?}");
     assert_eq!(init.done("save_held_rows"), ["inbox_2027_03_01"]);
     assert_eq!(init.done("upgrade"), ["events", "inbox"]);
-    assert_eq!(guard_state(&scenario).await["revision"], 4);
+    assert_eq!(guard_state(&scenario).await["revision"], 5);
     let has_owners_rights = "select prosecdef from pg_proc where proname ~ '^keep_while_'";
     assert!(!scenario.app.value::<bool>(has_owners_rights).await);
     assert_eq!(init.json()["status"]["problems"], json!([]));
@@ -154,6 +158,41 @@ async fn the_data_of_each_revision_opens_whole_while_consumers_insert() {
         assert!(!scenario.exists("inbox_2027_03_02").await);
         assert!(!scenario.exists("events_2027_03_01").await);
         scenario.ok(&["adopt", "--undo", "--inbox=orders"]).await;
+    }
+}
+
+#[tokio::test]
+async fn the_saved_rows_of_revision_4_are_neither_lost_nor_saved_twice_while_consumers_insert() {
+    // A release removed the trigger first, and then the table.
+    for interrupted_removal in ["", "drop trigger inboxd_hold on inbox_2027_03_02"] {
+        let scenario = restore(Scenario::empty().await, HOLDS_OF_REVISION_4).await;
+        scenario.app.execute(interrupted_removal).await;
+        let saved = async |day: u32| -> Vec<String> {
+            let number = "right(saved_row ->> 'message_id', 1)";
+            let query = format!("select array(select {number} from inbox_held_2027030{day})");
+            scenario.app.value(&query).await
+        };
+        assert_eq!(scenario.problems().await, [""; 0]);
+
+        scenario.app.execute(CREATE_WORK).await;
+        let traffic = Traffic::start(&scenario.app, usual_claim, 100).await;
+        assert_eq!(scenario.deliver(2).await, Ok(0));
+        assert_eq!(scenario.run().await.failures(), [""; 0]);
+        for number in [3, 12] {
+            assert_eq!(scenario.deliver(number).await, Ok(0));
+        }
+        traffic.assert_processed_once(&scenario.app).await;
+        assert_eq!(saved(1).await, ["1", "2", "3"]);
+        assert_eq!(saved(2).await, ["b"]);
+
+        let service = scenario.serve().await;
+        assert_eq!(service.send("GET", "/v1/runs/5").await.status(), 200);
+        drop(service);
+        scenario.live_days(4).await;
+        assert!(!scenario.exists("inbox_held_20270302").await);
+        scenario.app.execute("truncate inbox_held_20270301").await;
+        let loss = "inbox: the saved rows of Mon 1 Mar are gone";
+        assert_eq!(scenario.problems().await, [loss]);
     }
 }
 

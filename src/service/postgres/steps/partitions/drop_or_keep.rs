@@ -1,7 +1,7 @@
 //! Steps: drops a detached, expired partition, or stops managing it if `on_expiry = "keep"` or
-//! somebody has renamed it.
+//! somebody has renamed it. Its saved rows are dropped or kept with it.
 //!
-//! Both steps lock only the detached table, and fail at once if any other session uses it.
+//! Both steps lock only those two tables, and fail at once if any other session uses them.
 
 use super::{
     attach,
@@ -9,7 +9,7 @@ use super::{
 };
 use crate::service::{
     error::{ErrorKind, Result},
-    inbox::Inbox,
+    inbox::{Inbox, Partition},
     plan::Target,
     postgres::{
         History, Part, Properties, Session, Sql, WaitsFor,
@@ -45,6 +45,13 @@ pub(crate) async fn drop_partition(
     target: &Target,
 ) -> Result<()> {
     let mut statements = lock_limits::drop_table_sql(&target.partition);
+    if let Some(partition) = with_saved_rows(inbox, target) {
+        // An undo drops a partition whose messages it has moved, and which have not expired.
+        if !inbox.is_pinned() {
+            statements.extend(saved_rows::drop_table_sql(inbox, partition));
+        }
+        statements.push(saved_rows::drop_unused_function_sql(inbox));
+    }
     statements.push(partitions::delete_sql(inbox, &target.partition));
     check_and_remove(session, inbox, target, statements).await
 }
@@ -59,11 +66,20 @@ pub(crate) async fn keep_partition(
     let mut statements = lock_limits::lock_if_unused_sql(table);
     // A distributed table has no triggers, and Citus refuses even `drop trigger if exists` on it.
     if !inbox.parent.is_distributed() {
-        statements.push(triggers::drop_from_partition_sql(table));
-        statements.push(saved_rows::drop_trigger_sql(table));
+        statements.push(triggers::drop_change_trigger_sql(table));
+        statements.extend(saved_rows::drop_trigger_sql(inbox, table));
+    }
+    if let Some(saved) = with_saved_rows(inbox, target).and_then(|it| it.saved_rows.as_ref()) {
+        statements.extend(saved_rows::give_up_sql(&saved.table));
     }
     statements.push(comments::unmark_sql(table));
     check_and_remove(session, inbox, target, statements).await
+}
+
+/// The partition of a step, if it has saved rows.
+fn with_saved_rows<'a>(inbox: &'a Inbox, target: &Target) -> Option<&'a Partition> {
+    let mut partitions = inbox.partitions.iter();
+    partitions.find(|it| it.name == target.partition && it.saved_rows.is_some())
 }
 
 /// Checks again that the partition may be removed, and executes `removal` in the same transaction.

@@ -1,19 +1,23 @@
-//! Steps: begins to save the rows that leave a held partition, and removes them after the release.
+//! Steps: begins to save the rows that leave a held partition, and drops the trigger after the
+//! release.
 //!
-//! Inserts wait for up to 100 ms for the change of the partition's trigger. `inboxd hold` and
-//! `inboxd release` apply these steps too, so each must allow for another session doing the same.
+//! Inserts wait for up to 100 ms for the change of the partition's trigger. `inboxd hold` applies
+//! the first step too, so it must allow for another session doing the same.
 
 use crate::service::{
     error::Result,
-    inbox::{Inbox, Partition, QualifiedName, Stage},
+    format,
+    inbox::{Inbox, Partition, QualifiedName},
     plan::Target,
     postgres::{
-        History, Part, Properties, Session, WaitsFor,
+        Event, EventKind, History, Part, Properties, Session, WaitsFor,
+        catalog::statistics,
         ddl::{
             comments,
             lock_limits::{self, LockMode},
             saved_rows,
         },
+        store,
     },
 };
 
@@ -24,53 +28,76 @@ pub(crate) const PROPERTIES: Properties = Properties {
     history: History::Routine,
 };
 
+/// The lock waits for the transactions that have changed the partition, so every row that it has at
+/// the commit is saved when it leaves.
 pub(crate) async fn begin(session: &mut Session, inbox: &Inbox, target: &Target) -> Result<()> {
-    let partition = inbox.attached().find(|it| it.name == target.partition);
+    let mut partitions = inbox.partitions_that_must_save();
+    let partition = partitions.find(|it| it.name == target.partition);
     let (Some(partition), Some(day)) = (partition, target.range.day()) else {
         return Ok(());
     };
-    let table = inbox.object_names().saved_rows(day);
 
-    // The table has a transaction of its own, so that no insert waits for its creation.
-    let mut statements = vec![comments::require_unchanged_sql(partition)];
-    statements.extend(saved_rows::create_table_sql(inbox, &table));
-    lock_limits::execute(session, inbox, Part::Transaction(statements)).await?;
+    let marker = partition.marker.clone().unwrap_or_default();
+    let marker = marker.with_saved_rows(partition.holds());
+    let mut statements = vec![comments::replace_marker_sql(partition, &marker)];
+    statements.extend(saved_rows::prepare_sql(inbox, partition, day));
+    if let Some(text) = describe_unsaved_rows(session, partition).await? {
+        let event = Event::new(EventKind::Run, Some(inbox.name()), text);
+        statements.push(store::unless_disk_is_full_sql(event.insert_sql()));
+    }
 
     let name = &partition.name;
-    let mut statements = lock_limits::lock_briefly_sql(inbox, name, LockMode::ShareRowExclusive);
-    statements.push(comments::require_unchanged_sql(partition));
-    statements.extend(saved_rows::create_trigger_sql(inbox, name, &table));
+    statements.extend(lock_limits::lock_briefly_sql(
+        inbox,
+        name,
+        LockMode::ShareRowExclusive,
+    ));
+    statements.push(saved_rows::create_triggers_sql(inbox, name, day));
     lock_limits::execute(session, inbox, Part::Transaction(statements)).await
 }
 
-pub(crate) async fn remove(
+/// Says about how many rows have left a partition without a saved copy. `None` if the server has
+/// counted none, or if the saving has begun already.
+pub(crate) async fn describe_unsaved_rows(
+    session: &mut Session,
+    partition: &Partition,
+) -> Result<Option<String>> {
+    let saved = partition.saved_rows.iter().map(|saved| saved.oid);
+    let tables = saved.chain([partition.oid]).collect();
+    let mut rows = 0;
+    for table in statistics::counters(session, tables).await? {
+        if table.oid == partition.oid {
+            // Both are upper limits, because the server also counts what was rolled back.
+            rows += table.deleted.min(table.inserted - table.live);
+        } else {
+            rows -= table.rows;
+        }
+    }
+
+    Ok((rows > 0 && !partition.is_saving()).then(|| {
+        format!(
+            "About {} had already left {} without a saved copy. The setting keep_while can keep \
+             messages in whichever partition they have moved to.",
+            format::count(rows, "row"),
+            partition.name
+        )
+    }))
+}
+
+pub(crate) async fn remove_trigger(
     session: &mut Session,
     inbox: &Inbox,
-    table: &QualifiedName,
+    name: &QualifiedName,
 ) -> Result<()> {
-    for partition in partitions_of(inbox, table) {
-        let name = &partition.name;
-        let mut statements = vec![lock_limits::yield_to_dump_sql(name, inbox.name())];
-        statements.extend(lock_limits::lock_briefly_sql(
-            inbox,
-            name,
-            LockMode::AccessExclusive,
-        ));
-        statements.push(comments::require_unchanged_sql(partition));
-        statements.push(saved_rows::drop_trigger_sql(name));
-        lock_limits::execute(session, inbox, Part::Transaction(statements)).await?;
-    }
-    let statements = saved_rows::drop_table_sql(inbox, table);
+    let mut statements = vec![lock_limits::yield_to_dump_sql(name, inbox.name())];
+    statements.extend(lock_limits::lock_briefly_sql(
+        inbox,
+        name,
+        LockMode::AccessExclusive,
+    ));
+    // The hold may have been placed again.
+    let partition = inbox.attached().find(|it| it.name == *name);
+    statements.extend(partition.map(comments::require_unchanged_sql));
+    statements.extend(saved_rows::drop_trigger_sql(inbox, name));
     lock_limits::execute(session, inbox, Part::Transaction(statements)).await
-}
-
-/// The existing partitions that save their rows in `table`. There is more than one only if the
-/// user's own partitions are shorter than a day.
-pub(crate) fn partitions_of<'a>(
-    inbox: &'a Inbox,
-    table: &QualifiedName,
-) -> impl Iterator<Item = &'a Partition> + use<'a> {
-    let day = inbox.object_names().day_of_saved_rows(table);
-    let partitions = inbox.partitions.iter();
-    partitions.filter(move |it| it.stage != Stage::Gone && it.range.day() == day)
 }
