@@ -39,7 +39,7 @@ select distinct (
 from tree
 where (select relkind = 'r' from pg_class where oid = tree.oid) and not exists (
   select from pg_index
-  where indrelid = tree.oid and indisunique and indisvalid and not exists (
+  where indrelid = tree.oid and indisunique and indisvalid and indpred is null and not exists (
     select from pg_attribute
     where attrelid = indrelid and attname = 'inbox_day'
       and attnum = any ((indkey::smallint[])[:indnkeyatts - 1])

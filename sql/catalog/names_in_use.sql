@@ -1,6 +1,6 @@
 -- names_in_use: finds another table that already uses the names that an inbox needs in the schema
 -- for partitions. Objects left behind by a dropped inbox are no conflict, because they are reused.
--- Its saved rows are, because only an inbox that has their partition may get them.
+-- A table of saved rows is a conflict, unless the inbox has partitions under the same names.
 --
 --   set inboxd."table" = 'public.inbox';  -- the inbox, which need not exist yet
 --   set inboxd.schema = 'inboxd_partitions';

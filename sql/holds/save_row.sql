@@ -12,7 +12,9 @@ begin
     return null;
   end if;
   -- The trigger's condition refers to the table, and that reference follows renames and dumps.
-  select refobjid, pg_trigger.xmax = 0 into saved, is_current
+  select refobjid,
+    pg_trigger.xmax = 0 or current_setting('transaction_isolation') = 'read committed'
+  into saved, is_current
   from pg_trigger
   join pg_depend on classid = 'pg_trigger'::regclass and objid = pg_trigger.oid
   where tgname = tg_name and refclassid = 'pg_class'::regclass and deptype = 'n'

@@ -1,5 +1,6 @@
--- note_change: the trigger function that marks a truncated partition or an edited filter table as
--- damaged, in the table's comment. The catalog alone cannot tell `truncate` from `vacuum full`.
+-- note_change: the trigger function that marks a truncated partition, an edited filter table or
+-- emptied saved rows as damaged, in the table's comment. The catalog alone cannot tell `truncate`
+-- from `vacuum full`.
 create or replace function {function}() returns trigger
 language plpgsql security definer set search_path = pg_catalog, pg_temp as $body$
 declare

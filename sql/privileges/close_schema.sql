@@ -20,7 +20,7 @@ begin
     except
     select pg_class.tableoid, pg_class.oid
     from pg_class
-    cross join substring(relname from '^(.+)_(?:[0-9]+_[0-9]+_[0-9]+|adopted|held_[0-9]+)$') as prefix
+    cross join substring(relname from '^(.+)_(?:[0-9]+_[0-9]+_[0-9]+|adopted|held_[0-9]{8})$') as prefix
     join pg_proc on pronamespace = closed and proname = (prefix || '_note_change')::name
     where relnamespace = closed
   ) and not exists (

@@ -4,7 +4,7 @@
 use super::choose_key::has_generated_id;
 use crate::service::{
     format,
-    inbox::{Identifier, Inbox, Policy},
+    inbox::{Identifier, Inbox, Policy, SavedRows},
     postgres::Database,
     run::command::Command,
 };
@@ -13,6 +13,11 @@ use crate::service::{
 pub(crate) fn adopt_again(database: &Database, inbox: &Inbox) -> Command {
     let mut flags = vec![("key", comma_separated(&inbox.key.names()))];
     flags.extend(policy_flags(inbox.policy()));
+    // Saved rows outlast an undo and keep their names, so inboxd may have to choose a new schema.
+    if SavedRows::of_inbox(&inbox.parent).next().is_some() {
+        let ours = Policy::default().partition_schema.0;
+        flags.retain(|(flag, value)| *flag != "partition-schema" || !value.starts_with(&ours));
+    }
 
     let mut command = Command::for_database(database)
         .with("adopt")

@@ -25,7 +25,7 @@ use crate::service::{
     plan::removal_at,
     postgres::{
         Part, Session, Sql, catalog,
-        ddl::{comments, grants, keep_while, schemas, triggers},
+        ddl::{comments, grants, keep_while, saved_rows, schemas, triggers},
         sql,
         store::inboxes,
     },
@@ -77,7 +77,8 @@ pub(super) async fn plan(
         report.add((!standing.is_lookalike).then(|| refusals::explain_shared_functions(owner)));
         inbox.parent.objects = None;
     }
-    // A new tenant from a template can have the functions of a former one, but not its saved rows.
+    // A new tenant from a template can have the functions of a former one. It needs names of its
+    // own if the former one has left saved rows.
     if table.partition_relations.is_empty() && SavedRows::of_inbox(table).next().is_some() {
         inbox.parent.objects = None;
     }
@@ -248,6 +249,10 @@ fn management_step(
         if inbox.policy().consumer_roles.contains(&role) {
             statements.push(grants::grant_to_consumer_sql(&table.name, &role));
         }
+    }
+    // The table takes over the names of a former inbox, but only the saved rows of its partitions.
+    for saved in SavedRows::of_inbox(table).filter(|saved| !saved.have_partition_in(table)) {
+        statements.extend(saved_rows::give_up_sql(&saved.table));
     }
     statements.push(inboxes::save_sql(inbox));
 

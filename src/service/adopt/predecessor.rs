@@ -226,7 +226,7 @@ impl Predecessor {
         let names = inbox.object_names();
         let saved_rows = self.replaced.iter().flat_map(SavedRows::of_inbox);
         saved_rows
-            .filter(|saved| inbox.parent.has_partition_of(saved.day))
+            .filter(|saved| saved.have_partition_in(&inbox.parent))
             .filter(|saved| saved.table != names.saved_rows(saved.day))
             .map(|saved| rename_table_sql(&saved.table, &names.saved_rows(saved.day)))
             .collect()

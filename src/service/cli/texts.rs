@@ -238,11 +238,10 @@ pub(super) fn hold(hold: &Hold, day: Day) -> String {
             "The partition of {inbox} for {day} is kept until you release the retention hold."
         ),
     };
-    let saved = match &hold.saving.table {
-        Some(table) => format!("A copy of each row that leaves it is saved in {table}."),
-        None => "Citus allows no trigger here, so a row that is deleted is not saved.".into(),
-    };
-    let mut lines = vec![format!("{kept} {saved}")];
+    let mut lines = vec![match &hold.saving.table {
+        Some(table) => format!("{kept} A copy of each row that leaves it is saved in {table}."),
+        None => kept,
+    }];
     lines.extend_from_slice(&hold.saving.notes);
     lines.join("\n")
 }

@@ -8,7 +8,7 @@ use crate::clock;
 use crate::service::{
     error::{Error, Result},
     format,
-    inbox::{Day, Identifier, Inbox, Partition, QualifiedName, Stage},
+    inbox::{Day, Identifier, Inbox, Partition, QualifiedName, SavedRowsState, Stage},
     inspect::wider_indexes,
     postgres::{
         Role, Script, Sql, Store, catalog, change_policy,
@@ -62,13 +62,13 @@ fn forget_loss_sql(inbox: &Inbox, lost: &Partition, now: DateTime<Utc>) -> Resul
     let is_in_place = lost.stage == Stage::Attached || !inbox.is_lost(lost, now);
     let mut statements = Vec::new();
     if is_in_place {
+        let saved = lost.saved_rows.as_ref().filter(|it| !it.is_released());
         if let Some(mut marker) = lost.marker.clone() {
             marker.is_damaged = false;
-            marker.has_saved_rows &= lost.saved_rows.is_some();
+            marker.has_saved_rows &= saved.is_some();
             statements.push(comments::replace_marker_sql(lost, &marker));
         }
-        let damaged = lost.saved_rows.iter().filter(|_| lost.has_lost_saved_rows);
-        statements.extend(damaged.map(saved_rows::forget_loss_sql));
+        statements.extend(saved.map(|it| saved_rows::mark_sql(&it.table, SavedRowsState::Held)));
         return Ok(statements);
     }
 

@@ -42,7 +42,7 @@ pub(crate) struct Hold {
 pub(crate) struct Saving {
     /// The table that saves them. `None` if the inbox can have no triggers.
     pub(crate) table: Option<QualifiedName>,
-    /// Sentences about the rows that had left before.
+    /// Sentences about rows that are not saved.
     pub(crate) notes: Vec<String>,
 }
 
@@ -99,6 +99,11 @@ async fn begin_saving(context: &Context, session: &mut Session, day: Day) -> Res
     let inboxd = Command::for_database(&context.database);
 
     let mut saving = Saving::default();
+    if !inbox.parent.takes_triggers() {
+        let note = "Citus allows no trigger here, so a row that is deleted is not saved.";
+        saving.notes.push(note.into());
+        return Ok(saving);
+    }
     let partitions = inbox.partitions_that_must_save();
     for partition in partitions.filter(|it| it.range.overlaps(day.into())) {
         let first_day = partition.range.day().unwrap_or(day);
@@ -107,13 +112,13 @@ async fn begin_saving(context: &Context, session: &mut Session, day: Day) -> Res
             continue;
         }
         if inbox.parent.objects.is_none() {
-            let hint = format!("Run {} to restore them", inboxd.with("run"));
+            let hint = format!("Run {} to see how to restore them", inboxd.with("status"));
             return Err(Error::invalid("the inbox has lost its triggers").with_hint(hint));
         }
         // Such a pause protects a subscriber, which would stop at the first row of a new table.
         if is_paused && partition.saved_rows.is_none() && inspect::publishes_new_tables(&inbox) {
             let cause = "maintenance is paused, and a publication would include the new table";
-            let hint = "The first maintenance run after the pause begins to save them";
+            let hint = format!("{}, and then repeat the hold", inboxd.advice_to_resume());
             return Err(Error::invalid(cause).with_hint(hint));
         }
 
@@ -124,6 +129,10 @@ async fn begin_saving(context: &Context, session: &mut Session, day: Day) -> Res
             ErrorKind::Busy => error.with_hint(inboxd.advice_to_hold(inbox.name(), day)),
             _ => error,
         })?;
+    }
+    if saving.table.is_none() {
+        let cause = "somebody has released or removed it meanwhile";
+        return Err(Error::new(ErrorKind::Busy, cause));
     }
     Ok(saving)
 }
@@ -136,6 +145,7 @@ pub(crate) async fn release(context: &Context, day: Day) -> Result<QualifiedName
     let now = catalog::server_state(&mut session).await?.now;
 
     let mut statements = Vec::new();
+    let mut saves_to_other_table = false;
     let partitions = inbox.partitions.iter();
     for partition in partitions.filter(|it| it.range.overlaps(day.into())) {
         let mut holds = partition.holds();
@@ -151,6 +161,7 @@ pub(crate) async fn release(context: &Context, day: Day) -> Result<QualifiedName
         }
         if is_last && let Some(first_day) = partition.range.day() {
             statements.push(saved_rows::release_sql(&inbox, partition, first_day));
+            saves_to_other_table |= partition.saved_rows.is_none();
         }
     }
     if statements.is_empty() {
@@ -161,6 +172,15 @@ pub(crate) async fn release(context: &Context, day: Day) -> Result<QualifiedName
 
     statements.push(context.event_sql(Some(name), format!("release {name} {day}")));
     session.execute_as(&inbox.parent.owner, statements).await?;
+
+    // A table that has another owner cannot be marked as released, so its trigger has to go now.
+    if saves_to_other_table {
+        let observation = context.observe(&mut session).await?;
+        let inbox = observation.only_inbox(&context.scope)?;
+        if let Err(error) = steps::remove_hold_triggers(&mut session, &inbox).await {
+            tracing::warn!("the next maintenance run completes the release: {error}");
+        }
+    }
     Ok(name.clone())
 }
 

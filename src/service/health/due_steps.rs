@@ -85,16 +85,13 @@ impl<'a> DueSteps<'a> {
 
     /// Adds to a problem why maintenance has not fixed it (a pause or an error), and the remedy.
     pub(super) fn with_cause_and_remedy(&self, phase: Phase, problem: Problem) -> Problem {
-        if let Some(pause) = &self.observation.pause {
-            let detail = match pause.reason.as_str() {
-                "" => "Maintenance is paused.".into(),
-                reason => format!("Maintenance is paused: {reason}"),
-            };
+        // The reason for the pause is left out, because a problem can be read without a token.
+        if self.observation.pause.is_some() {
             let remedy = match problem.severity {
                 Status::Failing => self.urgent_remedy_during_pause(phase),
                 Status::Warning | Status::Healthy => format!("{}.", self.inboxd.advice_to_resume()),
             };
-            return problem.detail(detail).remedy(remedy);
+            return problem.detail("Maintenance is paused.").remedy(remedy);
         }
 
         let step_error = self.errors_of_due_steps(phase).first().copied();
@@ -365,7 +362,7 @@ impl<'a> DueSteps<'a> {
 
         let summary = "the rows that leave a held partition are not being saved";
         let problem = Problem::warning(ProblemKind::ChangeTrigger, summary).detail(format!(
-            "The trigger that saves them is missing on {}. If a held message is delivered again, \
+            "The trigger or the table for them is missing for {}. If a held message is delivered again, \
              its row moves to today's partition, and expires with that one.",
             list(&tables)
         ));

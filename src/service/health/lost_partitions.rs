@@ -59,8 +59,8 @@ fn lost_saved_rows_problem(inbox: &Inbox, now: DateTime<Utc>, inboxd: &Command) 
 
     let problem = Problem::failing(ProblemKind::LostPartition, summary)
         .detail(format!(
-            "Somebody has dropped or emptied {} during a retention hold. Duplicates are still \
-             detected.",
+            "Somebody has dropped, truncated or deleted from {} during a retention hold. \
+             Duplicates are still detected.",
             format::list(&tables)
         ))
         .remedy(format!(

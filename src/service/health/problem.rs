@@ -256,16 +256,14 @@ impl Problem {
         for error in &mut self.errors {
             let hidden = error.without_values();
             if hidden != *error {
-                remove_lines(&mut self.detail, &error.to_string());
+                // The detail has each line only once, so it may lack some of this error.
+                let text = error.to_string();
+                let is_other = |line: &&str| !text.lines().any(|own| own == *line);
+                self.detail = Vec::from_iter(self.detail.lines().filter(is_other)).join("\n");
                 add_lines(&mut self.detail, &hidden.to_string());
                 *error = hidden;
             }
         }
-    }
-
-    /// Removes the lines of the detail that quote the reason for a pause.
-    pub(crate) fn hide_reason(&mut self, reason: &str) {
-        remove_lines(&mut self.detail, reason);
     }
 
     /// Returns the text of the first error that caused the problem. `None` if no error did.
@@ -368,14 +366,6 @@ impl Problem {
 pub(super) fn key(kind: ProblemKind, severity: Status, inbox: Option<&QualifiedName>) -> String {
     let inbox = inbox.map(ToString::to_string).unwrap_or_default();
     format!("{kind}/{severity}/{inbox}")
-}
-
-/// Removes the lines of `text` that end with a line of `quoted`. It compares single lines, because
-/// [`add_lines`] may have skipped some of them.
-fn remove_lines(text: &mut String, quoted: &str) {
-    let parts = || quoted.lines().map(str::trim).filter(|it| !it.is_empty());
-    let is_other = |line: &&str| !parts().any(|part| line.trim_end().ends_with(part));
-    *text = Vec::from_iter(text.lines().filter(is_other)).join("\n");
 }
 
 /// Appends the lines of `more` to `text`, skipping lines that `text` already contains.

@@ -135,6 +135,13 @@ impl Partition {
         }
     }
 
+    /// Whether its hold has begun to save rows, and their table is no longer under its name.
+    pub(crate) fn misses_saved_rows(&self) -> bool {
+        let saved = self.saved_rows.as_ref();
+        let had_saved_rows = self.marker.as_ref().is_some_and(|it| it.has_saved_rows);
+        had_saved_rows && saved.is_none_or(SavedRows::is_released)
+    }
+
     /// Whether a row that leaves the partition is saved.
     pub(crate) fn is_saving(&self) -> bool {
         let saved = self.saved_rows.as_ref();

@@ -6,7 +6,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::{Day, Parent, QualifiedName, Range, Trigger, marker};
+use super::{Day, Parent, QualifiedName, Range, Relation, Trigger, marker};
 
 /// The format version of the table and of its comment. Version 1 has no change trigger.
 const VERSION: u32 = 2;
@@ -65,6 +65,12 @@ impl SavedRows {
     /// than a day share one table.
     pub(crate) fn belongs_to(&self, partition: Range) -> bool {
         partition.day() == Some(self.day)
+    }
+
+    /// Whether their partition is attached to this table.
+    pub(crate) fn have_partition_in(&self, table: &Parent) -> bool {
+        let mut ranges = table.attached().filter_map(Relation::range);
+        ranges.any(|range| self.belongs_to(range))
     }
 
     pub(crate) fn is_released(&self) -> bool {

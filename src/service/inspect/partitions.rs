@@ -66,16 +66,12 @@ fn add_saved_rows(partitions: &mut Vec<Partition>, table: &Parent, names: &Objec
 
     for partition in partitions {
         let saved = tables.iter().find(|it| it.belongs_to(partition.range));
-        let had_saved_rows = partition
-            .marker
-            .as_ref()
-            .is_some_and(|it| it.has_saved_rows);
-        partition.has_lost_saved_rows = match saved {
-            Some(saved) => saved.state == SavedRowsState::Damaged,
-            // A dropped table takes the trigger along, and a renamed one does not.
-            None => had_saved_rows && partition.hold_trigger == HoldTrigger::Absent,
-        };
         partition.saved_rows = saved.cloned();
+        // A dropped table takes the trigger along, and a renamed one does not.
+        let is_dropped =
+            partition.misses_saved_rows() && partition.hold_trigger == HoldTrigger::Absent;
+        partition.has_lost_saved_rows =
+            is_dropped || saved.is_some_and(|it| it.state == SavedRowsState::Damaged);
     }
 }
 

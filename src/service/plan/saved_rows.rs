@@ -11,13 +11,25 @@ pub(super) fn save_held_rows(inbox: &Inbox) -> Vec<Step> {
         marker.is_some_and(|it| it.has_saved_rows) && saved.is_some_and(|it| it.has_change_trigger)
     };
 
-    let reason = "the partition has a retention hold";
+    let step = |partition: &Partition| {
+        let reason = if partition.misses_saved_rows() {
+            "its table of saved rows was renamed or dropped, so a new one gets further rows"
+        } else {
+            "the partition has a retention hold"
+        };
+        Step::new(
+            inbox,
+            Phase::Adjust,
+            Action::SaveHeldRows(partition.into()),
+            reason,
+        )
+    };
+
     inbox
         .partitions_that_must_save()
         .filter(|partition| !(partition.is_saving() && reveals_loss(partition)))
         .filter(|_| inbox.parent.objects.is_some())
-        .map(|partition| Action::SaveHeldRows(partition.into()))
-        .map(|action| Step::new(inbox, Phase::Adjust, action, reason))
+        .map(step)
         .collect()
 }
 

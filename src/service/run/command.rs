@@ -53,8 +53,8 @@ impl Command {
     pub(crate) fn advice_to_hold(&self, inbox: &QualifiedName, day: Day) -> String {
         let hold = self.with("hold").with(day).with_inbox(inbox);
         format!(
-            "Run {}, which waits longer than schedule.lock_timeout. Consumers may have to wait \
-             that long too. If a transaction has been left open, end it first",
+            "Run {}, which overrides schedule.lock_timeout, so that consumers may have to wait \
+             for up to 10 s. If a transaction stays open for longer, end it first",
             hold.with("--lock-timeout 10s")
         )
     }

@@ -222,9 +222,6 @@ fn hide_records(snapshot: &mut Snapshot) {
         problem.hide_values();
     }
     if let Some(pause) = &mut snapshot.paused {
-        for problem in &mut snapshot.problems {
-            problem.hide_reason(&pause.reason);
-        }
         pause.reason.clear();
     }
     for inbox in &mut snapshot.inboxes {

@@ -116,21 +116,15 @@ impl Parent {
         self.guard_relations().filter(|relation| {
             // A run drops old filters, so a matching name is not enough.
             let is_ours = relation.is_marked() && relation.owner == self.owner.name;
+            let is_saved_rows_table = self
+                .objects
+                .as_ref()
+                .is_some_and(|it| it.names.day_of_saved_rows(&relation.name).is_some());
             // The guard's other relations are its sequence and the parent of the filter tables.
-            let is_filter = !relation.is_sequence() && !relation.is_partitioned;
-            is_ours && is_filter && self.day_of_saved_rows(relation).is_none()
+            let is_filter =
+                !relation.is_sequence() && !relation.is_partitioned && !is_saved_rows_table;
+            is_ours && is_filter
         })
-    }
-
-    fn day_of_saved_rows(&self, relation: &Relation) -> Option<Day> {
-        let names = &self.objects.as_ref()?.names;
-        names.day_of_saved_rows(&relation.name)
-    }
-
-    /// Whether one of the table's partitions is named after this day.
-    pub(crate) fn has_partition_of(&self, day: Day) -> bool {
-        let mut ranges = self.partition_relations.iter().filter_map(Relation::range);
-        ranges.any(|range| range.day() == Some(day))
     }
 
     /// The filter tables that a guard in this state does not use.
@@ -268,16 +262,11 @@ impl Parent {
             .find(|partition| partition.range().is_none())
     }
 
-    /// The partitions, filters and sequence that inboxd has made or adopted, and the saved rows of
-    /// those partitions.
+    /// The partitions, filters, saved rows and sequence that inboxd has made or adopted.
     pub(crate) fn our_relations(&self) -> impl Iterator<Item = &Relation> {
-        let of_guard = self.guard_relations().filter(|relation| {
-            let day = self.day_of_saved_rows(relation);
-            day.is_none_or(|day| self.has_partition_of(day))
-        });
         self.partition_relations
             .iter()
-            .chain(of_guard)
+            .chain(self.guard_relations())
             .filter(|relation| relation.is_marked())
     }
 

@@ -1,8 +1,12 @@
 //! The table, the triggers and the function that save the rows which leave a held partition.
 
-use super::{comments, functions, grants, lock_limits, triggers};
+use super::{
+    comments, functions, grants,
+    lock_limits::{self, LockMode},
+    triggers,
+};
 use crate::service::{
-    inbox::{Day, Inbox, Partition, QualifiedName, SavedRows, SavedRowsState, Stage},
+    inbox::{Day, Inbox, Partition, QualifiedName, SavedRowsState, Stage},
     inspect::FixedFunction,
     postgres::{Sql, sql, sql_file},
 };
@@ -12,22 +16,15 @@ use crate::service::{
 pub(crate) fn prepare_sql(inbox: &Inbox, partition: &Partition, day: Day) -> Vec<Sql> {
     let names = inbox.object_names();
     let table = names.saved_rows(day);
-    let state = if partition.has_lost_saved_rows {
-        SavedRowsState::Damaged
-    } else {
-        SavedRowsState::Held
-    };
-
-    // If the partition has been saving to a table that somebody has renamed, that one is theirs.
-    let mut statements = vec![release_sql(inbox, partition, day)];
-    statements.push(sql!(
+    let mut statements = vec![sql!(
         sql_file!("holds/prepare_table"),
+        partition = partition.name,
+        partition_name = partition.name.quoted(),
         table,
         table_name = table.quoted(),
-        linked = linked_table_sql(partition),
         has_row_security = inbox.parent.has_row_security,
-        comment = state.to_comment(),
-    ));
+        released = SavedRowsState::Released.to_comment(),
+    )];
     statements.extend(grants::restrict_sql(&inbox.parent, vec![&table]));
     statements.extend(functions::create_sql(
         FixedFunction::SaveRow,
@@ -37,17 +34,35 @@ pub(crate) fn prepare_sql(inbox: &Inbox, partition: &Partition, day: Day) -> Vec
     statements
 }
 
-/// Creates the triggers. The transaction must have locked the partition against writers.
-pub(crate) fn create_triggers_sql(inbox: &Inbox, partition: &QualifiedName, day: Day) -> Sql {
+/// Marks the prepared table as held, and creates the triggers. Only the last statements block
+/// inserts.
+pub(crate) fn begin_sql(inbox: &Inbox, partition: &Partition, day: Day) -> Vec<Sql> {
     let names = inbox.object_names();
-    sql!(
+    let table = names.saved_rows(day);
+    let state = if partition.has_lost_saved_rows {
+        SavedRowsState::Damaged
+    } else {
+        SavedRowsState::Held
+    };
+
+    // If the partition has been saving to a table that somebody has renamed, that one is theirs.
+    let mut statements = vec![release_sql(inbox, partition, day), mark_sql(&table, state)];
+    let lock = LockMode::ShareRowExclusive;
+    statements.extend(lock_limits::lock_briefly_sql(inbox, &partition.name, lock));
+    statements.push(sql!(
         sql_file!("holds/triggers"),
-        partition,
-        table = names.saved_rows(day),
-        table_name = names.saved_rows(day).quoted(),
+        partition = partition.name,
+        table,
+        table_name = table.quoted(),
         save_row = names.save_row(),
         note_change = names.note_change(),
-    )
+    ));
+    statements
+}
+
+pub(crate) fn mark_sql(table: &QualifiedName, state: SavedRowsState) -> Sql {
+    let comment = state.to_comment();
+    sql!("comment on table {table} is {comment}", table, comment)
 }
 
 /// Stops the saving, and blocks nobody.
@@ -55,24 +70,8 @@ pub(crate) fn release_sql(inbox: &Inbox, partition: &Partition, day: Day) -> Sql
     sql!(
         sql_file!("holds/release"),
         table_name = inbox.object_names().saved_rows(day).quoted(),
-        linked = linked_table_sql(partition),
+        partition_name = partition.name.quoted(),
         released = SavedRowsState::Released.to_comment(),
-    )
-}
-
-fn linked_table_sql(partition: &Partition) -> Sql {
-    sql!(
-        sql_file!("holds/linked_table"),
-        partition_name = partition.name.quoted()
-    )
-}
-
-/// Accepts that some saved rows were lost during a hold, which continues.
-pub(crate) fn forget_loss_sql(saved: &SavedRows) -> Sql {
-    sql!(
-        "comment on table {table} is {comment}",
-        table = saved.table,
-        comment = SavedRowsState::Held.to_comment(),
     )
 }
 

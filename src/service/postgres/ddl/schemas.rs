@@ -12,6 +12,9 @@ use crate::service::{
 
 const CHOOSE_ANOTHER: &str = "Choose another schema for the partitions with --partition-schema";
 
+/// The most partition schemas that inboxd makes for the inboxes of one schema.
+const MAX_SCHEMAS: u32 = 100;
+
 #[derive(Deserialize)]
 struct Privileges {
     database: Identifier,
@@ -89,16 +92,21 @@ pub(crate) async fn create_for_inbox_sql(
 /// Sets the partition schema in a new inbox's policy, and fails if its names are taken there.
 ///
 /// Unless a setting names a schema, it is `inboxd_partitions`. If that schema is not usable, the
-/// inbox `sales.inbox` gets `inboxd_partitions_sales`. `planned` has the prefixes of other inboxes
-/// that do not exist yet.
+/// inbox `sales.inbox` gets `inboxd_partitions_sales`, or else `inboxd_partitions_sales_2` and so
+/// on. `planned` has the prefixes of other inboxes that do not exist yet.
 pub(crate) async fn choose(
     session: &mut Session,
     inbox: &mut Inbox,
     settings: &Settings,
     planned: &[QualifiedName],
 ) -> Result<()> {
-    if settings.partition_schema.is_none() && !is_usable(session, inbox, planned).await? {
-        inbox.stored.policy.partition_schema = dedicated_schema_name(&inbox.name().schema);
+    let schema = inbox.name().schema.clone();
+    let numbered = (2..=MAX_SCHEMAS).map(|number| format!("{schema}_{number}"));
+    for suffix in [schema.clone()].into_iter().chain(numbered) {
+        if settings.partition_schema.is_some() || is_usable(session, inbox, planned).await? {
+            break;
+        }
+        inbox.stored.policy.partition_schema = dedicated_schema_name(&suffix);
     }
     if planned.contains(&inbox.object_names().prefix) {
         let message = format!(

@@ -37,6 +37,10 @@ pub(super) struct Hold {
     /// The reason of an earlier hold. It is present only if the new reason has replaced it.
     #[serde(skip_serializing_if = "Option::is_none")]
     replaced_reason: Option<String>,
+    /// Sentences about rows of the day that are not saved. Present only if there are any.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    #[schema(required = false)]
+    notes: Vec<String>,
 }
 
 impl RequestBody for Settings {
@@ -119,6 +123,9 @@ pub(super) async fn partitions(
 }
 
 /// Places a retention hold on a day's partition, so that it is not removed when it expires.
+///
+/// The request fails if inboxd cannot begin to save the rows that leave the partition. The partition
+/// is then kept all the same.
 #[utoipa::path(
     put, path = "/v1/inboxes/{name}/partitions/{day}/hold",
     params(("name" = String, Path), ("day" = String, Path), ReasonQuery),
@@ -137,6 +144,7 @@ pub(super) async fn hold_day(
     Ok(Json(Hold {
         reason: hold.reason,
         replaced_reason: hold.replaced_reason,
+        notes: hold.saving.notes,
     }))
 }
 

@@ -134,7 +134,7 @@ async fn the_reasons_for_a_hold_and_a_pause_are_shown_only_with_a_token() {
     let of_hold = ["/inbox?name=inbox", "/v1/inboxes/{name}/partitions"].into();
     assert!(paths_with(&responses, "lawsuit").is_superset(&of_hold));
     assert!(paths_with(&responses, "merger").contains("/v1/plan"));
-    assert!(paths_with(&responses, "Maintenance is paused: merger").contains("/v1/status"));
+    assert!(paths_with(&responses, "merger").contains("/v1/status"));
 
     let responses = read_everything(&open, "").await;
     assert_eq!(paths_with(&responses, "lawsuit"), [].into());

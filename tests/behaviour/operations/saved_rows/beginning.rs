@@ -25,7 +25,10 @@ async fn a_hold_that_gets_no_lock_fails_keeps_its_partition_and_prints_a_command
     scenario.ok(&["pause", "--for=1h"]).await;
     let writer = scenario.open_transaction(&insert(1)).await;
     let path = format!("/v1/inboxes/inbox/partitions/{FIRST_DAY}/hold");
-    assert_eq!(service.send("PUT", &path).await.status(), 503);
+    let response = service.send("PUT", &path).await;
+    assert_eq!(response.status(), 503);
+    let body = response.text().await.unwrap();
+    assert!(body.contains("is kept") && body.contains("`inboxd hold"));
     drop(service);
     scenario.ok(&["resume"]).await;
 
@@ -65,7 +68,7 @@ async fn a_run_begins_to_save_the_rows_of_a_hold_that_has_failed() {
 #[ignore = "slow"]
 async fn beside_busy_consumers_a_hold_that_has_succeeded_loses_no_row() {
     const CONSUMERS: u32 = 6;
-    const ROWS: u32 = 1_200;
+    const ROWS: u32 = 3_000;
     let update = "update inbox set topic = 'done' where message_id = md5('NUMBER')::uuid";
     for work in [
         "select pg_sleep(0.2)".to_owned(),
@@ -104,7 +107,7 @@ async fn beside_busy_consumers_a_hold_that_has_succeeded_loses_no_row() {
             succeeded(scenario.shell(command_in(&hold.stderr), &[]).await);
         }
         let remember = format!("create table held as select message_id from {FIRST_PARTITION}");
-        scenario.app.execute(&remember).await;
+        assert_ne!(attempt(&scenario.app, &remember).await.unwrap(), 0);
         is_stopped.store(true, Ordering::Relaxed);
         for consumer in consumers {
             consumer.await.unwrap();

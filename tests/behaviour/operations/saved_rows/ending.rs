@@ -91,24 +91,31 @@ async fn emptied_or_dropped_saved_rows_are_a_loss_during_the_hold_and_none_after
 
 #[tokio::test]
 async fn saved_rows_that_somebody_has_renamed_are_theirs() {
-    for has_run_first in [false, true] {
+    for order in [
+        &["release", "take"][..],
+        &["take", "release"],
+        &["run", "take", "release"],
+    ] {
         let scenario = with_saved_row(GUARDED).await;
         let rename = format!("alter table {SAVED} rename to evidence");
         scenario.app.execute(&rename).await;
-        if has_run_first {
-            scenario.run().await;
-            assert_eq!(scenario.problems().await, [""; 0]);
-        }
-        scenario.ok(RELEASE).await;
         let take = "create role auditor; alter table inboxd_partitions.evidence owner to auditor";
-        scenario.admin.execute(take).await;
+        for step in order {
+            match *step {
+                "take" => scenario.admin.execute(take).await,
+                "release" => drop(scenario.ok(RELEASE).await),
+                _ => drop(scenario.run().await),
+            }
+        }
         assert_eq!(scenario.deliver(2).await, Ok(0));
 
         scenario.live_days(2).await;
         assert!(!scenario.exists(FIRST_PARTITION).await);
         assert_eq!(scenario.problems().await, [""; 0]);
-        let emptied = attempt(&scenario.admin, "delete from inboxd_partitions.evidence").await;
-        assert_eq!(emptied, Ok(1));
+        let saved = saved_in(&scenario.admin, "inboxd_partitions.evidence").await;
+        assert_eq!(saved, [1], "{order:?}");
+        let warnings = scenario.events("repair").await;
+        assert_eq!(warnings.len(), usize::from(order[0] == "run"));
     }
 }
 

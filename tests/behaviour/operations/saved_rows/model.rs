@@ -154,7 +154,11 @@ impl World {
         }
         let id = self.message().to_string();
         let forget = ["message", &id, "--forget", "--reason=test"];
-        if self.scenario.inboxd(&forget).run().await.code != Some(0) {
+        let output = self.scenario.inboxd(&forget).run().await;
+        if output.code != Some(0) {
+            let causes = ["has a retention hold", "no message with this key"];
+            let has_cause = causes.iter().any(|cause| output.stderr.contains(cause));
+            assert!(has_cause, "{output:?}");
             return;
         }
         for day in 0..=self.today {

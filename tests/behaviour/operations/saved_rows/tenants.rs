@@ -71,6 +71,29 @@ async fn a_tenant_that_has_the_functions_of_a_former_one_does_not_get_its_saved_
 }
 
 #[tokio::test]
+#[ignore = "slow"]
+async fn saved_rows_keep_no_table_from_being_adopted_again_after_an_undo() {
+    let scenario = Scenario::inbox().await;
+    let create = format!("create schema acme; create table acme.inbox {TABLE}");
+    scenario.app.execute(&create).await;
+    let on_acme = async |arguments: &[&str]| {
+        let arguments = [arguments, &["--inbox=acme.inbox"]].concat();
+        scenario.ok(&arguments).await.stdout
+    };
+    on_acme(&["adopt", "--yes"]).await;
+
+    for _ in 0..2 {
+        on_acme(HOLD).await;
+        on_acme(RELEASE).await;
+        let text = on_acme(&["adopt", "--undo", "--yes"]).await;
+        let again = text.rsplit('`').nth(1).unwrap();
+        let again = format!("{again} --yes --watch 0s");
+        succeeded(scenario.shell(&again, &[]).await);
+    }
+    assert_eq!(scenario.problems().await, [""; 0]);
+}
+
+#[tokio::test]
 async fn the_documented_steps_add_a_tenant_and_leave_nothing_of_it() {
     let [add, remove] = scripts("scaling.md", "A schema for each tenant")
         .try_into()

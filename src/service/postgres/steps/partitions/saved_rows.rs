@@ -28,6 +28,18 @@ pub(crate) const PROPERTIES: Properties = Properties {
     history: History::Routine,
 };
 
+/// The history warns if a hold gets a new table, because its earlier rows are not in that one.
+pub(crate) fn properties_of_begin(inbox: &Inbox, target: &Target) -> Properties {
+    let mut partitions = inbox.partitions.iter();
+    if partitions.any(|it| it.name == target.partition && it.misses_saved_rows()) {
+        return Properties {
+            history: History::Repair,
+            ..PROPERTIES
+        };
+    }
+    PROPERTIES
+}
+
 /// The lock waits for the transactions that have changed the partition, so every row that it has at
 /// the commit is saved when it leaves.
 pub(crate) async fn begin(session: &mut Session, inbox: &Inbox, target: &Target) -> Result<()> {
@@ -37,22 +49,18 @@ pub(crate) async fn begin(session: &mut Session, inbox: &Inbox, target: &Target)
         return Ok(());
     };
 
+    // This commits first, so that other holds and runs do not have to wait for the lock too.
+    let statements = saved_rows::prepare_sql(inbox, partition, day);
+    lock_limits::execute(session, inbox, Part::Transaction(statements)).await?;
+
     let marker = partition.marker.clone().unwrap_or_default();
     let marker = marker.with_saved_rows(partition.holds());
     let mut statements = vec![comments::replace_marker_sql(partition, &marker)];
-    statements.extend(saved_rows::prepare_sql(inbox, partition, day));
     if let Some(text) = describe_unsaved_rows(session, partition).await? {
         let event = Event::new(EventKind::Run, Some(inbox.name()), text);
         statements.push(store::unless_disk_is_full_sql(event.insert_sql()));
     }
-
-    let name = &partition.name;
-    statements.extend(lock_limits::lock_briefly_sql(
-        inbox,
-        name,
-        LockMode::ShareRowExclusive,
-    ));
-    statements.push(saved_rows::create_triggers_sql(inbox, name, day));
+    statements.extend(saved_rows::begin_sql(inbox, partition, day));
     lock_limits::execute(session, inbox, Part::Transaction(statements)).await
 }
 
@@ -62,6 +70,9 @@ pub(crate) async fn describe_unsaved_rows(
     session: &mut Session,
     partition: &Partition,
 ) -> Result<Option<String>> {
+    if partition.is_saving() {
+        return Ok(None);
+    }
     let saved = partition.saved_rows.iter().map(|saved| saved.oid);
     let tables = saved.chain([partition.oid]).collect();
     let mut rows = 0;
@@ -74,10 +85,10 @@ pub(crate) async fn describe_unsaved_rows(
         }
     }
 
-    Ok((rows > 0 && !partition.is_saving()).then(|| {
+    Ok((rows > 0).then(|| {
         format!(
-            "About {} had already left {} without a saved copy. The setting keep_while can keep \
-             messages in whichever partition they have moved to.",
+            "About {} had already left {} without a saved copy, by an estimate that can include \
+             rollbacks. The setting keep_while can keep messages wherever they have moved.",
             format::count(rows, "row"),
             partition.name
         )
