@@ -232,7 +232,7 @@ mod tests {
             facts.partition(20).is_detach_pending = true => "finalize the detach of 20, attach 20";
             facts.detach(18) => "";
             facts.partition(18).is_detach_pending = true => "finalize the detach of 18";
-            { facts.detach(18); facts.hold(18) } => "attach 18";
+            { facts.detach(18); facts.hold(18) } => "attach 18, save the rows that leave 18";
             { facts.detach(20); facts.partition(20).comment = None } => "";
         }
     }

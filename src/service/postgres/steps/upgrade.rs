@@ -59,7 +59,7 @@ mod tests {
         "f8567a81e5b27d0877de03186f5c9b4dbbb29090259957556ea4a5dbec408de7",
         "0e33b05a38d36d0198c58758ae3c039dc1cce9310f459b9ae20b51b2b58dda45",
         "0e33b05a38d36d0198c58758ae3c039dc1cce9310f459b9ae20b51b2b58dda45",
-        "1bd4d7640bc4ceb43bd96347794ac26b47ce1177044b06647047fd027af9a953",
+        "791465d14731bd925a1f0330af00abf4a3abc1a184cab8f5d665108da24d516a",
     ];
 
     /// An inbox whose key has a column of each type that the guard hashes in a way of its own.
