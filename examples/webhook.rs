@@ -22,12 +22,9 @@ use axum::{Json, Router, extract::State, http::StatusCode, routing::post};
 use inboxd::consumer::{Disposition, Inbox, Message, MessageId};
 use serde::Deserialize;
 use sqlx::{PgPool, postgres::PgPoolOptions};
-use tokio::{
-    signal::unix::{SignalKind, signal},
-    time::timeout,
-};
+use tokio::signal::unix::{SignalKind, signal};
 
-/// `Inbox::process` has no time limit, and would wait for ever on a connection that is silent.
+/// A provider does not wait for the default limit of one minute before it repeats its request.
 const TIME_LIMIT: Duration = Duration::from_secs(20);
 
 #[derive(Deserialize)]
@@ -52,15 +49,8 @@ async fn receive(
             .execute(&mut *transaction)
             .await
     });
-    let Ok(result) = timeout(TIME_LIMIT, processing).await else {
-        tracing::warn!(
-            payment.event_id,
-            "booking a payment timed out after {TIME_LIMIT:?}"
-        );
-        return StatusCode::SERVICE_UNAVAILABLE;
-    };
     // A duplicate is a success too. The provider repeats a request until it gets one.
-    let Err(error) = result else {
+    let Err(error) = processing.await else {
         return StatusCode::NO_CONTENT;
     };
     tracing::warn!(payment.event_id, %error, "a payment was not booked");
@@ -84,7 +74,9 @@ async fn main() -> anyhow::Result<()> {
         .acquire_timeout(Duration::from_secs(5))
         .connect_lazy(&env::var("DATABASE_URL").context("DATABASE_URL")?)?;
 
-    let inbox = Inbox::new("webhooks")?.with_id_column("event_id");
+    let inbox = Inbox::new("webhooks")?
+        .with_id_column("event_id")
+        .with_timeout(TIME_LIMIT);
     let router = Router::new()
         .route("/payments", post(receive))
         .with_state((inbox, pool));

@@ -37,6 +37,7 @@ use super::{
     message::Message,
     metrics::Metrics,
     outcome::{Claim, Outcome},
+    time_limit::{self, TimeLimit},
     transaction::{HandlerTransaction, Lease, SharedConnection},
 };
 use crate::{
@@ -98,6 +99,7 @@ pub struct Inbox {
     target: Target,
     metrics: Metrics,
     lock_timeout: Duration,
+    pub(super) timeout: Duration,
     isolation: Option<Isolation>,
     retention: Option<TimeDelta>,
     /// The columns and keys of the table, once they have been read. Clones share them.
@@ -138,6 +140,7 @@ impl Inbox {
                 uses_prepared_statements: true,
             },
             lock_timeout: DEFAULT_LOCK_TIMEOUT,
+            timeout: time_limit::DEFAULT_LIMIT,
             isolation: None,
             retention: None,
             cached_table: Arc::default(),
@@ -160,9 +163,30 @@ impl Inbox {
     /// The library sets this value as the `lock_timeout` of each transaction that it begins for
     /// this inbox, as in [`Inbox::process`]. The limit therefore also applies to the handler's
     /// statements. It does not apply to [`Inbox::claim`], which runs in your own transaction.
+    /// It is at most half of the transaction's [time limit](Inbox::with_timeout).
     #[must_use]
     pub fn with_lock_timeout(mut self, timeout: Duration) -> Self {
         self.lock_timeout = timeout;
+        self
+    }
+
+    /// Sets the time limit of each transaction that the library begins for this inbox. The default
+    /// is one minute, so **raise it if a handler can take longer**. The wait for a connection does
+    /// not count, and neither does an earlier attempt.
+    ///
+    /// A handler that is still running at the limit is cancelled, and counts as failed. If the
+    /// database has not answered 10 seconds later, the error is [`ErrorKind::Unavailable`], or
+    /// [`ErrorKind::CommitUnknown`] if [`Inbox::process`] had already sent the commit.
+    ///
+    /// The server enforces the limit too, which releases the locks of a connection that has gone
+    /// silent. Each transaction sets `statement_timeout` to the limit plus 1 second, and
+    /// `idle_in_transaction_session_timeout` to the limit plus 15 seconds. If either setting
+    /// already has a lower value other than 0, it is left unchanged.
+    ///
+    /// The limit does not apply to [`Inbox::claim`], which runs in your own transaction.
+    #[must_use]
+    pub fn with_timeout(mut self, timeout: Duration) -> Self {
+        self.timeout = timeout;
         self
     }
 
@@ -236,8 +260,7 @@ impl Inbox {
     /// five attempts in total. Each attempt calls a clone of the handler. If the handler fails or
     /// panics, or if the returned future is dropped, the transaction is rolled back.
     ///
-    /// There is no time limit, so a connection that has gone silent hangs this call. Wrap it in
-    /// `tokio::time::timeout`, and treat an expired limit like an error.
+    /// Each attempt has [a time limit](Inbox::with_timeout), which is one minute by default.
     ///
     /// # Errors
     /// Returns an error if the message was not processed, or if the outcome of the commit is
@@ -505,14 +528,20 @@ impl Inbox {
         Ok(claims)
     }
 
-    /// The statements that start each transaction that the library begins.
-    fn transaction_settings_sql(&self, lock_timeout: Duration) -> String {
+    /// The statements that start a transaction which is not part of a series. A lock wait ends well
+    /// before the time limit, or it would look like the fault of a slow message.
+    pub(super) fn single_transaction_sql(&self) -> String {
+        self.isolation_and_lock_sql(self.timeout / 2) + &time_limit::server_limits_sql(self.timeout)
+    }
+
+    fn isolation_and_lock_sql(&self, longest_lock_wait: Duration) -> String {
         let isolation = match self.isolation {
             None => "",
             Some(Isolation::RepeatableRead) => "set transaction isolation level repeatable read;",
             Some(Isolation::Serializable) => "set transaction isolation level serializable;",
         };
-        isolation.to_owned() + &set_timeout_sql("lock_timeout", lock_timeout)
+        let lock_timeout = self.lock_timeout.min(longest_lock_wait);
+        isolation.to_owned() + &time_limit::setting_sql("lock_timeout", lock_timeout)
     }
 
     /// Inserts the messages into the inbox, calls `handle` with the indexes of the new ones, and
@@ -627,23 +656,10 @@ impl Inbox {
     {
         let mut attempt = 1;
         loop {
-            let settings = self.transaction_settings_sql(self.lock_timeout);
-            let mut lease = Lease::begin(pool, &settings).await?;
-            let handler = handler.clone();
-            let handle = |connection: SharedConnection, new: Vec<usize>| async move {
-                if new.is_empty() {
-                    return Ok(Outcome::Duplicate);
-                }
-                let value = connection
-                    .run_handler(|transaction| handler(transaction, new))
-                    .await?;
-                Ok(Outcome::Processed(value))
-            };
-            let error = match self.transact(&mut lease, messages, handle).await {
+            let error = match self.process_once(pool, messages, handler.clone()).await {
                 Err(error) if error.kind == ErrorKind::Conflict && attempt < MAX_ATTEMPTS => error,
                 result => return result,
             };
-            drop(lease);
 
             let inbox = self.target.name.to_string();
             tracing::debug!(inbox, attempt, %error, "retrying the transaction after a conflict");
@@ -651,6 +667,36 @@ impl Inbox {
             tokio::time::sleep(CONFLICT_BACKOFF.pause_after(attempt)).await;
             attempt += 1;
         }
+    }
+
+    /// Makes one attempt to process messages, in a transaction with a time limit.
+    async fn process_once<T, E, F>(
+        &self,
+        pool: &PgPool,
+        messages: &[Message],
+        handler: impl FnOnce(HandlerTransaction, Vec<usize>) -> F,
+    ) -> Result<(Vec<Claim>, Outcome<T>), Error>
+    where
+        F: Future<Output = Result<T, E>>,
+        E: Into<BoxError>,
+    {
+        let mut lease = Lease::begin(pool, &self.single_transaction_sql()).await?;
+        let limit = TimeLimit::start(self.timeout);
+        let handle = |connection: SharedConnection, new: Vec<usize>| async move {
+            if new.is_empty() {
+                return Ok(Outcome::Duplicate);
+            }
+            limit.check_after_claim()?;
+            let value = connection
+                .run_handler(limit, |transaction| handler(transaction, new))
+                .await?;
+            Ok(Outcome::Processed(value))
+        };
+
+        let work = self.transact(&mut lease, messages, handle);
+        let longest = time_limit::for_silent_database(self.timeout);
+        let result = time_limit::await_database(longest, work).await;
+        result.map_err(|error| lease.correct_for_open_commit(error))
     }
 
     /// Corrects the kind of a failed insert, using the messages' ids and the size of the batch.
@@ -676,12 +722,6 @@ fn spare_batch(mut error: Error, messages: &[Message]) -> Error {
         error.kind = ErrorKind::Database;
     }
     error
-}
-
-fn set_timeout_sql(name: &str, timeout: Duration) -> String {
-    // A value of 0 would disable the timeout, and PostgreSQL accepts none above `i32::MAX`.
-    let milliseconds = timeout.as_millis().clamp(1, i32::MAX as u128);
-    format!("set local {name} = {milliseconds};")
 }
 
 /// Fails outside a transaction, where a message would be recorded without its work.

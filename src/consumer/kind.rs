@@ -55,7 +55,7 @@ pub enum ErrorKind {
     /// - The database password is wrong.
     /// - The connection pool has been closed.
     /// - The columns that the consumer sets do not match the inbox table.
-    /// - A consumer with another name already uses the inbox.
+    /// - A consumer with another name already uses the inbox, or that cannot be checked.
     /// - [`Inbox::claim_batch`](super::Inbox::claim_batch) was called with more than
     ///   [`Inbox::MAX_BATCH`](super::Inbox::MAX_BATCH) messages.
     Misconfigured,

@@ -33,6 +33,7 @@ mod outcome;
 mod pool;
 mod retry_rules;
 mod sqlstate;
+mod time_limit;
 mod transaction;
 
 use std::sync::{Mutex, MutexGuard, PoisonError};

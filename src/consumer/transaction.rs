@@ -27,6 +27,7 @@ use super::{
     kind::ErrorKind,
     pool::PooledConnection,
     retry_rules::Blame,
+    time_limit::{self, ANSWER_TIMEOUT, DEFAULT_LIMIT, TimeLimit},
 };
 
 /// Unlike a plain COMMIT, this one fails outside a transaction. It still succeeds in an aborted
@@ -45,6 +46,8 @@ impl HandlerTransaction {
     /// Use it in unit tests:
     /// `HandlerTransaction::run(&pool, |transaction| handle(transaction, delivery)).await`.
     ///
+    /// The transaction has [a time limit](super::Inbox::with_timeout) of one minute.
+    ///
     /// # Errors
     /// Returns an error if the handler fails, or if the transaction cannot be begun or committed.
     /// It is the same error that a consumer would see, so a test can check [`Error::kind`].
@@ -53,12 +56,18 @@ impl HandlerTransaction {
         F: Future<Output = Result<T, E>>,
         E: Into<BoxError>,
     {
-        let no_settings = "";
-        let mut lease = Lease::begin(pool, no_settings).await?;
-        lease.prepare_for_handlers().await?;
-        let value = lease.share().run_handler(handler).await?;
-        lease.commit().await?;
-        Ok(value)
+        let settings = time_limit::server_limits_sql(DEFAULT_LIMIT);
+        let mut lease = Lease::begin(pool, &settings).await?;
+        let limit = TimeLimit::start(DEFAULT_LIMIT);
+        let work = async {
+            lease.prepare_for_handlers().await?;
+            let value = lease.share().run_handler(limit, handler).await?;
+            lease.commit().await?;
+            Ok(value)
+        };
+        let longest = time_limit::for_silent_database(DEFAULT_LIMIT);
+        let result = time_limit::await_database(longest, work).await;
+        result.map_err(|error| lease.correct_for_open_commit(error))
     }
 }
 
@@ -74,11 +83,20 @@ pub(super) struct Lease {
     marks_in_advance: bool,
     /// True if a statement may be running, so that a drop must wait for the rollback's answer.
     is_in_use: bool,
+    /// True while the answer to a commit is awaited, and after that wait has been cancelled.
+    is_committing: bool,
 }
 
 impl Lease {
-    /// Takes a connection from the pool for one transaction, which starts with `settings`.
+    /// Takes a connection from the pool for one transaction, which starts with `settings`. The time
+    /// limit is the pool's own for a connection, plus [`ANSWER_TIMEOUT`] for the BEGIN.
     pub(super) async fn begin(pool: &PgPool, settings: &str) -> Result<Self, Error> {
+        let acquire_timeout = pool.options().get_acquire_timeout();
+        let limit = acquire_timeout.saturating_add(ANSWER_TIMEOUT);
+        time_limit::await_database(limit, Self::acquire_and_begin(pool, settings)).await
+    }
+
+    async fn acquire_and_begin(pool: &PgPool, settings: &str) -> Result<Self, Error> {
         let mut connection = PooledConnection::acquire(pool)
             .await
             .map_err(|error| Error::from_stage(Stage::Begin, error).explain_pool_timeout())?;
@@ -92,6 +110,7 @@ impl Lease {
             is_marked: true,
             marks_in_advance: false,
             is_in_use: false,
+            is_committing: false,
         })
     }
 
@@ -150,16 +169,29 @@ impl Lease {
         } else {
             "select"
         };
-        let next = self.later_settings.as_deref();
-        let next = next.unwrap_or(nesting::RESTORE_SAVEPOINT);
+        let next = match &self.later_settings {
+            Some(settings) => settings,
+            None => &await_rollback_sql(),
+        };
         let next_mark = if self.marks_in_advance { mark::SET } else { "" };
         let statement = format!("{check}; {COMMIT}; {next} {next_mark}");
 
         let mut transaction = self.transaction()?;
-        send_commit(&mut transaction, statement).await?;
+        self.is_committing = true;
+        let result = send_commit(&mut transaction, statement).await;
+        self.is_committing = false;
+        result?;
         self.is_marked = self.marks_in_advance;
         self.is_in_use = false;
         Ok(())
+    }
+
+    /// Corrects the error of a wait that ran out during the commit, which may have succeeded.
+    pub(super) fn correct_for_open_commit(&self, mut error: Error) -> Error {
+        if self.is_committing {
+            error.kind = ErrorKind::CommitUnknown;
+        }
+        error
     }
 
     /// Rolls back after an error. Returns that error, corrected if the connection was lost.
@@ -241,13 +273,18 @@ async fn roll_back_or_close(connection: &mut PooledConnection) -> sqlx::Result<(
 async fn roll_back(connection: &mut PgConnection) -> sqlx::Result<()> {
     finish_requests(connection).await?;
     if nesting::has_spare_level(connection) {
-        let statement = format!("rollback; begin; {}", nesting::RESTORE_SAVEPOINT);
+        let statement = format!("rollback; begin; {}", await_rollback_sql());
         connection.execute(AssertSqlSafe(statement)).await?;
     } else if !connection.is_in_transaction() {
         connection.execute("rollback").await?;
     }
     nesting::queue_rollback(connection);
     finish_requests(connection).await
+}
+
+/// The statements that start a transaction whose only purpose is that sqlx can roll it back.
+fn await_rollback_sql() -> String {
+    time_limit::empty_transaction_sql() + nesting::RESTORE_SAVEPOINT
 }
 
 /// Sends what sqlx has queued, and waits for all answers. Ignores the errors of those statements.
@@ -283,7 +320,8 @@ async fn finish_requests(connection: &mut PgConnection) -> sqlx::Result<()> {
 /// ([`ErrorKind::CommitUnknown`]). In both cases, retry the message or exit, and do not acknowledge
 /// it. On Kafka, the commit of a later record would skip it.
 pub async fn commit(mut transaction: Transaction<'static, Postgres>) -> Result<(), Error> {
-    send_commit(&mut transaction, format!("select; {COMMIT}")).await
+    let statement = format!("select; {COMMIT}; {}", time_limit::empty_transaction_sql());
+    send_commit(&mut transaction, statement).await
 }
 
 /// Runs a statement that contains [`COMMIT`], and classifies its error as that of a commit.

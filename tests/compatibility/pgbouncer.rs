@@ -69,6 +69,9 @@ async fn an_inbox_without_prepared_statements_works_through_pgbouncer_in_transac
                 .bind(message.id.uuid())
                 .persistent(false);
             insert.execute(&mut *transaction).await?;
+            let show = sqlx::query_scalar("show statement_timeout").persistent(false);
+            let limit: String = show.fetch_one(&mut *transaction).await?;
+            assert_eq!(limit, "61s");
             Ok::<_, BoxError>(())
         };
         inbox.process(&pool, message, handler).await.unwrap()

@@ -48,14 +48,23 @@ impl Consumer {
     /// for a consumer with another name. Any role that may insert into the inbox can register a
     /// name.
     ///
-    /// **If the database has no schema `inboxd`, names are not checked, so a second service on the
-    /// same inbox skips the messages of the first.** In that case, the consumer logs a warning when
-    /// it starts.
+    /// If the database has no schema `inboxd` either, the name cannot be checked. The consumer then
+    /// refuses to start, unless you call [`Consumer::as_only_consumer`].
     pub fn new(name: impl Into<String>, inbox: Inbox, pool: PgPool, id_source: IdSource) -> Self {
         Self {
             settings: Settings::new(name.into(), inbox, pool, id_source),
             health: Health::default(),
         }
+    }
+
+    /// Declares that no other service uses the inbox, so that the consumer starts even if it
+    /// [cannot check its name](Consumer::new). The name is still checked wherever that is possible.
+    ///
+    /// **If a second service does use the inbox, each skips the messages that the other has
+    /// processed,** and nothing reports that.
+    pub fn as_only_consumer(mut self) -> Self {
+        self.settings.is_only_consumer = true;
+        self
     }
 
     /// Sets the column of the inbox's message key in which the consumer's name is stored. The
@@ -247,8 +256,8 @@ impl Consumer {
 
     /// Sets the time limit for one transaction, including the handlers of all its messages. A
     /// handler that is still running at the limit is cancelled, and counts as failed. The default
-    /// is one minute, so **raise it if a message can take longer**, or that message is
-    /// dead-lettered.
+    /// is [the inbox's limit](Inbox::with_timeout) of one minute, so **raise it if a message can
+    /// take longer**, or that message is dead-lettered.
     ///
     /// Each transaction sets `statement_timeout` to the limit plus 1 second, so that the server
     /// ends a running statement too. That setting counts for each statement, so locks can last for
@@ -264,7 +273,7 @@ impl Consumer {
     /// If either setting has a lower value other than 0 when the consumer starts, it is left
     /// unchanged.
     pub fn with_timeout(mut self, timeout: Duration) -> Self {
-        self.settings.timeout = timeout;
+        self.settings.inbox.timeout = timeout;
         self
     }
 
@@ -333,6 +342,7 @@ impl Consumer {
     /// - The inbox does not exist when the consumer starts.
     /// - The consumer's columns do not match the inbox.
     /// - A consumer with another name is registered for the inbox.
+    /// - The consumer [cannot check its name](Consumer::as_only_consumer).
     /// - The consumer uses [`Consumer::ordered_by`] on a queue that may have a delivery limit.
     /// - Kafka refuses the member, for example because its `group.instance.id` is in use.
     /// - A message is damaged, or the broker's client library cannot parse it or has failed.

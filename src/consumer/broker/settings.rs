@@ -6,18 +6,14 @@ use sqlx::PgPool;
 use tracing::Span;
 
 use super::{
-    delivery::Delivery,
-    receiving::id_source::IdSource,
-    retrying::retry_limits::RetryPolicy,
+    delivery::Delivery, receiving::id_source::IdSource, retrying::retry_limits::RetryPolicy,
     source::Demand,
-    timeouts::{self, ANSWER_TIMEOUT},
 };
 use crate::consumer::{BoxError, Error, Inbox, inbox::ServerLimits, transaction::Lease};
 
 // The methods of `Consumer` document these defaults.
 const MAX_DEFAULT_CONCURRENCY: usize = 10;
 const DEFAULT_PAUSE_THRESHOLD: usize = 10;
-const DEFAULT_TIMEOUT: Duration = Duration::from_secs(60);
 const DEFAULT_SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(20);
 
 type FindKey = dyn Fn(&Delivery) -> Option<String> + Send + Sync;
@@ -38,6 +34,7 @@ pub(crate) struct Settings {
     pub(crate) name_column: Option<String>,
     /// Whether the inbox's key has the name. The check at the start finds that out.
     pub(crate) is_name_in_key: bool,
+    pub(crate) is_only_consumer: bool,
     pub(crate) inbox: Inbox,
     /// The server's time limits for each transaction, as the check at the start has chosen them.
     pub(in crate::consumer) server_limits: ServerLimits,
@@ -53,7 +50,6 @@ pub(crate) struct Settings {
     pub(crate) batch_wait: Duration,
     pub(crate) retry: RetryPolicy,
     pub(crate) pause_threshold: Option<usize>,
-    pub(crate) timeout: Duration,
     pub(crate) shutdown_timeout: Duration,
 }
 
@@ -64,6 +60,7 @@ impl Settings {
             name,
             name_column: None,
             is_name_in_key: false,
+            is_only_consumer: false,
             inbox,
             server_limits: ServerLimits::default(),
             pool,
@@ -79,17 +76,12 @@ impl Settings {
             batch_wait: Duration::ZERO,
             retry: RetryPolicy::default(),
             pause_threshold: Some(DEFAULT_PAUSE_THRESHOLD),
-            timeout: DEFAULT_TIMEOUT,
             shutdown_timeout: DEFAULT_SHUTDOWN_TIMEOUT,
         }
     }
 
-    /// Begins a transaction with these settings. The time limit is the pool's own for a connection,
-    /// plus [`ANSWER_TIMEOUT`] for the BEGIN.
+    /// Begins a series of transactions with these settings.
     pub(crate) async fn begin_transaction(&self) -> Result<Lease, Error> {
-        let acquire_timeout = self.pool.options().get_acquire_timeout();
-        let limit = acquire_timeout.saturating_add(ANSWER_TIMEOUT);
-        let settings_sql = self.inbox.settings_sql(&self.server_limits);
-        timeouts::await_database(limit, Lease::begin_series(&self.pool, settings_sql)).await
+        Lease::begin_series(&self.pool, self.inbox.settings_sql(&self.server_limits)).await
     }
 }

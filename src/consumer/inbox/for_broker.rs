@@ -5,9 +5,13 @@ use std::{collections::BTreeSet, time::Duration};
 
 use sqlx::PgConnection;
 
-use super::{Inbox, set_timeout_sql};
+use super::Inbox;
 use crate::{
-    consumer::{error::Error, metrics::Metrics},
+    consumer::{
+        error::Error,
+        metrics::Metrics,
+        time_limit::{self, IDLE_SETTING, STATEMENT_SETTING},
+    },
     name::QualifiedName,
 };
 
@@ -36,15 +40,15 @@ impl Inbox {
         &self.metrics
     }
 
-    /// The statements that apply the inbox's settings and these limits to a transaction.
+    /// The statements that apply the inbox's settings and these limits to a transaction. Unlike
+    /// those of a single transaction, they take no snapshot, so they can run before its message.
     pub(in crate::consumer) fn settings_sql(&self, limits: &ServerLimits) -> String {
-        let lock_timeout = self.lock_timeout.min(limits.lock.unwrap_or(Duration::MAX));
-        let mut sql = self.transaction_settings_sql(lock_timeout);
+        let mut sql = self.isolation_and_lock_sql(limits.lock.unwrap_or(Duration::MAX));
         if let Some(limit) = limits.statement {
-            sql += &set_timeout_sql("statement_timeout", limit);
+            sql += &time_limit::setting_sql(STATEMENT_SETTING, limit);
         }
         if let Some(limit) = limits.idle_in_transaction {
-            sql += &set_timeout_sql("idle_in_transaction_session_timeout", limit);
+            sql += &time_limit::setting_sql(IDLE_SETTING, limit);
         }
         sql
     }

@@ -12,6 +12,7 @@ use tokio_util::sync::CancellationToken;
 use super::{mark, nesting};
 use crate::consumer::{
     causes::BoxError, classify::Stage, error::Error, kind::ErrorKind, pool::PooledConnection,
+    time_limit::TimeLimit,
 };
 
 /// The database transaction in which a handler does its work.
@@ -85,9 +86,10 @@ impl SharedConnection {
         })
     }
 
-    /// Lends the connection to a handler, and classifies the handler's error.
+    /// Lends the connection to a handler until the time limit, and classifies the handler's error.
     pub(in crate::consumer) async fn run_handler<T, E, F>(
         &self,
+        limit: TimeLimit,
         handler: impl FnOnce(HandlerTransaction) -> F,
     ) -> Result<T, Error>
     where
@@ -100,7 +102,8 @@ impl SharedConnection {
             is_used: false,
             stop: stop.clone(),
         };
-        match stop.run_until_cancelled(handler(transaction)).await {
+        let handling = limit.await_handler(handler(transaction));
+        match stop.run_until_cancelled(handling).await {
             Some(Err(error)) => Err(Error::from_stage(Stage::Handler, error)),
             Some(Ok(value)) if nesting::has_spare_level(&*self.lend()?) => Ok(value),
             Some(Ok(_)) | None => Err(Error::new(

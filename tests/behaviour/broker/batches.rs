@@ -340,7 +340,9 @@ async fn a_batch_whose_claim_keeps_taking_too_long_is_halved() {
         create trigger delay before insert on inbox for each row execute function delay()";
     database.execute(tables).await;
 
-    let consumer = consumer(&database.pool).with_timeout(Duration::from_secs(2));
+    let consumer = consumer(&database.pool)
+        .as_only_consumer()
+        .with_timeout(Duration::from_secs(2));
     let run = consume(consumer, numbered(0..4, 1), async |_, _| Ok(())).await;
     assert_eq!(run.dead, [""; 0]);
     assert_worked_once_in_order(&database, 4).await;

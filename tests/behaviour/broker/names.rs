@@ -61,7 +61,7 @@ async fn a_consumer_with_a_role_of_its_own_keeps_an_adopted_table_while_it_resta
     let mail = with_own_role(&database, "mail").await;
 
     // The consumer runs since before the adoption, when there was no place for its name.
-    let consumer = named("billing", "inbox", &billing.pool);
+    let consumer = named("billing", "inbox", &billing.pool).as_only_consumer();
     let health = consumer.health();
     let adopt = async {
         working(&health).await;
@@ -119,17 +119,56 @@ async fn a_consumer_that_may_not_register_is_refused_until_a_run_grants_that_aga
 }
 
 #[tokio::test]
-async fn without_the_control_schema_the_start_logs_that_nothing_is_checked() {
+async fn without_the_control_schema_a_consumer_starts_only_if_it_needs_no_check() {
     let database = database().await;
-    database
-        .execute("create table inbox (message_id uuid primary key)")
-        .await;
-    let (log, _capturing) = capture_log();
+    let tables = "create table inbox (message_id uuid primary key);
+        create table shared (consumer text, message_id uuid, unique (consumer, message_id));
+        create table work (id text, key bytea, attempt int)";
+    database.execute(tables).await;
+    let only = named("billing", "inbox", &database.pool).as_only_consumer();
+    consume(only, numbered(0..20, 1), work).await;
 
+    let source = MemorySource::new(numbered(0..20, 1));
+    let error = refusal(named("mail", "inbox", &database.pool), source.clone()).await;
+    for remedy in ["as_only_consumer", "column `consumer`", "`inboxd adopt`"] {
+        assert!(error.contains(remedy), "{error}");
+    }
+    assert_eq!(source.acknowledged(), 0);
+
+    let with_name_in_key = named("mail", "shared", &database.pool);
+    consume(with_name_in_key, numbered(0..20, 1), work).await;
+    assert_eq!(rows(&database).await, 40);
+}
+
+#[tokio::test]
+async fn a_consumer_that_claims_to_be_the_only_one_is_still_checked_where_that_is_possible() {
+    let database = prepared().await;
     start_and_stop("billing", &database).await.unwrap();
-    start_and_stop("mail", &database).await.unwrap();
-    let log = std::fs::read_to_string(log).unwrap();
-    assert_eq!(log.matches("consumer cannot check").count(), 2, "{log}");
+
+    let mistaken = named("mail", "inbox", &database.pool).as_only_consumer();
+    let error = refusal(mistaken, MemorySource::new([])).await;
+    assert!(error.contains(r#"with the consumer "billing""#), "{error}");
+}
+
+#[tokio::test]
+#[ignore = "slow"]
+async fn a_running_consumer_continues_if_its_name_can_no_longer_be_checked() {
+    let database = prepared().await;
+    let proxy = Proxy::start(database.options.get_port()).await;
+    let pool = PgPool::connect_lazy_with(database.options.clone().port(proxy.port));
+    let consumer = consumer(&pool);
+    let health = consumer.health();
+    let script = async {
+        working(&health).await;
+        let remove = "drop function inboxd.register_consumer";
+        database.execute(remove).await;
+        proxy.expect("register_consumer");
+        let is_checked = async || proxy.has_seen_expected().then_some(());
+        eventually("the next check", is_checked).await;
+        never_pauses(&health, Duration::from_secs(3)).await;
+    };
+    let run = consumer.run(health::trickle(Vec::new()), script, work);
+    run.await.unwrap();
 }
 
 #[tokio::test]

@@ -254,7 +254,7 @@ async fn expired_ids_are_dead_lettered_and_ids_without_a_time_pause_the_consumer
     let start = || {
         let inbox = Inbox::new("inbox").unwrap().partitioned_by_message_id(7);
         let id_source = IdSource::header("event-id");
-        Consumer::new("billing", inbox, database.pool.clone(), id_source)
+        Consumer::new("billing", inbox, database.pool.clone(), id_source).as_only_consumer()
     };
 
     let long_ago = "2020-01-01T00:00:00Z".parse().unwrap();

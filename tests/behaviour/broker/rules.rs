@@ -195,7 +195,7 @@ async fn a_handler_that_never_returns_is_dead_lettered() {
         .with_timeout(Duration::from_secs(1));
     let dead = consume(consumer, numbered(0..1, 1), |_, _| pending()).await;
     let reason = "the handler failed: the transaction exceeded its time limit of 1s; make the \
-        handler faster, or raise the limit with Consumer::with_timeout";
+        handler faster, or raise the limit with Consumer::with_timeout or Inbox::with_timeout";
     assert_eq!(dead, [reason]);
 }
 

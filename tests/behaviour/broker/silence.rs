@@ -238,7 +238,7 @@ async fn show(connection: &mut sqlx::PgConnection, name: &str) -> sqlx::Result<S
 }
 
 #[tokio::test]
-async fn only_a_consumer_limits_statements_and_idle_time_and_a_lower_limit_of_the_server_stays() {
+async fn each_transaction_limits_statements_and_idle_time_and_a_lower_limit_of_the_server_stays() {
     let database = prepared().await;
     let (idle, statement) = ("idle_in_transaction_session_timeout", "statement_timeout");
     for (name, of_server, limit, expected) in [
@@ -250,13 +250,21 @@ async fn only_a_consumer_limits_statements_and_idle_time_and_a_lower_limit_of_th
         (statement, "0", None, "61s"),
         (statement, "1h", None, "61s"),
         (statement, "50s", None, "50s"),
+        (statement, "1min", None, "1min"),
+        (statement, "1d", None, "61s"),
+        (
+            statement,
+            "0",
+            Some(Duration::from_micros(30_000_500)),
+            "31s",
+        ),
     ] {
         database.execute("delete from inbox").await;
         let setting = [(name, of_server)];
         let pool = PgPoolOptions::new()
             .max_connections(1)
             .connect_lazy_with(database.options.clone().options(setting));
-        let inbox = Inbox::new("inbox")
+        let mut inbox = Inbox::new("inbox")
             .unwrap()
             .with_isolation(Isolation::RepeatableRead);
         let id = IdSource::header("event-id");
@@ -264,6 +272,7 @@ async fn only_a_consumer_limits_statements_and_idle_time_and_a_lower_limit_of_th
             Consumer::new("billing", inbox.clone(), pool.clone(), id).with_attempts(1);
         if let Some(limit) = limit {
             consumer = consumer.with_timeout(limit);
+            inbox = inbox.with_timeout(limit);
         }
 
         // The later messages run in chained transactions.
@@ -274,8 +283,15 @@ async fn only_a_consumer_limits_statements_and_idle_time_and_a_lower_limit_of_th
         assert_eq!(consume(consumer, numbered(0..5, 1), handler).await, [""; 0]);
 
         let message = Message::new(MessageId::new("other").unwrap(), QUEUE);
-        let show = async |mut transaction: HandlerTransaction| show(&mut transaction, name).await;
-        let outcome = inbox.process(&pool, &message, show).await.unwrap();
-        assert_eq!(outcome, Outcome::Processed(of_server.to_owned()));
+        let read = async |mut transaction: HandlerTransaction| show(&mut transaction, name).await;
+        let outcome = inbox.process(&pool, &message, read).await.unwrap();
+        assert_eq!(outcome, Outcome::Processed(expected.to_owned()));
+        if limit.is_none() {
+            let found = HandlerTransaction::run(&pool, read).await.unwrap();
+            assert_eq!(found, expected);
+        }
+
+        let mut connection = pool.acquire().await.unwrap();
+        assert_eq!(show(&mut connection, name).await.unwrap(), of_server);
     }
 }

@@ -6,6 +6,7 @@ mod owners;
 mod replay;
 mod storm;
 mod tables;
+mod time_limit;
 
 use std::{
     collections::HashMap,
@@ -303,7 +304,7 @@ async fn calls_that_are_dropped_leave_no_open_transaction_in_the_pool() {
     assert_eq!(database.value::<i64>(unequal).await, 0);
 }
 
-/// The README's example begins its own transaction, which sqlx 0.9.0 could leave open.
+/// A caller of `claim` begins its own transaction, which sqlx 0.9.0 could leave open.
 #[tokio::test]
 async fn a_cancelled_begin_loses_no_later_write_of_the_application() {
     let database = database().await;

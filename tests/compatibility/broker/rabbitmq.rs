@@ -4,6 +4,7 @@ mod delivery_limit;
 mod example;
 mod order;
 mod queue_types;
+mod rolling_restarts;
 
 use inboxd::consumer::broker::RabbitSource;
 use lapin::{

@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use sqlx::{AssertSqlSafe, Executor, PgConnection};
+use sqlx::PgConnection;
 use tokio::time::sleep;
 
 use super::{
@@ -16,9 +16,11 @@ use crate::consumer::{
     broker::{
         health::{Health, Problem},
         settings::Settings,
-        timeouts::{self, ANSWER_TIMEOUT, DEFAULT_BACKOFF},
+        timeouts::DEFAULT_BACKOFF,
     },
     retry_rules::Blame,
+    time_limit::{self, ANSWER_TIMEOUT},
+    transaction::Lease,
 };
 
 /// How often a running consumer checks the database.
@@ -71,17 +73,11 @@ pub(crate) async fn watch_database(settings: &Settings, health: &Health) -> Erro
 /// Makes one attempt to check the inbox and register the consumer's name. It also completes
 /// `settings` with the name column and the server's time limits.
 async fn check_at_start(settings: &mut Settings) -> Result<(), Error> {
-    let mut lease = settings.begin_transaction().await?;
+    let mut lease = Lease::begin(&settings.pool, &settings.inbox.single_transaction_sql()).await?;
     let check = async {
         let mut transaction = lease.transaction()?;
-        settings.server_limits = server_limits::choose(settings.timeout, &mut transaction).await?;
-        // This transaction needs the limits too, or a lost commit would keep the name locked.
-        let limits = AssertSqlSafe(settings.inbox.settings_sql(&settings.server_limits));
-        transaction
-            .execute(limits)
-            .await
-            .map_err(Error::from_own_statement)?;
-
+        let timeout = settings.inbox.timeout;
+        settings.server_limits = server_limits::choose(timeout, &mut transaction).await?;
         resolve_columns(settings, &mut transaction).await?;
         let protection = names::register(settings, &mut transaction).await?;
         drop(transaction);
@@ -89,19 +85,10 @@ async fn check_at_start(settings: &mut Settings) -> Result<(), Error> {
         Ok(protection)
     };
 
-    match timeouts::await_database(ANSWER_TIMEOUT, check).await {
+    match time_limit::await_database(ANSWER_TIMEOUT, check).await {
         Ok(Protection::NameInKey | Protection::Registered) => Ok(()),
-        Ok(Protection::Unchecked) => {
-            tracing::warn!(
-                inbox = %settings.inbox.name(),
-                "the consumer cannot check whether another application uses this inbox, because \
-                 the schema inboxd, where consumers register their names, does not exist. The \
-                 consumer will still process messages. Make sure that each application has its \
-                 own inbox, because applications that share an inbox skip each other's messages \
-                 as duplicates"
-            );
-            Ok(())
-        }
+        Ok(Protection::Unchecked) if settings.is_only_consumer => Ok(()),
+        Ok(Protection::Unchecked) => Err(names::unchecked_name_error(settings)),
         // This closes a read-only connection, so that the next attempt can reach a primary.
         Err(error) => Err(lease.abort(error).await),
     }
@@ -117,7 +104,7 @@ async fn check_while_running(settings: &Settings) -> Result<(), Error> {
         lease.commit().await
     };
 
-    match timeouts::await_database(ANSWER_TIMEOUT, check).await {
+    match time_limit::await_database(ANSWER_TIMEOUT, check).await {
         Ok(()) => Ok(()),
         Err(error) => Err(lease.abort(error).await),
     }

@@ -11,8 +11,8 @@ use crate::consumer::{
     broker::{
         dispatching::progress::Progress,
         health::{Health, Problem},
-        timeouts,
     },
+    time_limit,
 };
 
 /// The server is tested after each such period without a commit.
@@ -29,7 +29,7 @@ pub(crate) async fn watch(pool: &PgPool, progress: &Progress, health: &Health) -
         if progress.commits() != commits || !is_full(pool) {
             continue;
         }
-        match timeouts::await_database(LOGIN_TIMEOUT, try_login(pool)).await {
+        match time_limit::await_database(LOGIN_TIMEOUT, try_login(pool)).await {
             Ok(()) => health.resolve(Problem::Database),
             Err(error) => health.report(Problem::Database, error),
         }
@@ -40,7 +40,7 @@ pub(crate) async fn watch(pool: &PgPool, progress: &Progress, health: &Health) -
 /// or the server answers but admits no more, as when the role has a connection limit.
 pub(super) async fn is_busy(pool: &PgPool) -> bool {
     let are_all_in_use = pool.size() > 0 && pool.num_idle() == 0;
-    let login = timeouts::await_database(LOGIN_TIMEOUT, try_login(pool));
+    let login = time_limit::await_database(LOGIN_TIMEOUT, try_login(pool));
     is_full(pool) || (are_all_in_use && login.await.is_ok())
 }
 

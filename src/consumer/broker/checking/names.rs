@@ -53,6 +53,18 @@ pub(crate) async fn register(
     Ok(Protection::Registered)
 }
 
+pub(crate) fn unchecked_name_error(settings: &Settings) -> Error {
+    Error::misconfigured(format!(
+        "the consumer cannot check whether another application uses the inbox {}, because the \
+         function inboxd.register_consumer does not exist. Applications that share an inbox skip \
+         each other's messages as duplicates. If no other application uses it, call \
+         Consumer::as_only_consumer. Otherwise, add a column `consumer` to its message key, or \
+         install the function with `inboxd adopt`. If inboxd already manages the inbox, \
+         `inboxd run` restores the function",
+        settings.inbox.name()
+    ))
+}
+
 fn missing_privilege_error() -> Error {
     let reason = "the consumer's role lacks the privilege to call inboxd.register_consumer. The \
         consumer needs this function to check that no other application uses the inbox. Run \

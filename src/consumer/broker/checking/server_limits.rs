@@ -5,7 +5,11 @@ use std::time::Duration;
 
 use sqlx::PgConnection;
 
-use crate::consumer::{Error, broker::timeouts, inbox::ServerLimits};
+use crate::consumer::{
+    Error,
+    inbox::ServerLimits,
+    time_limit::{self, IDLE_SETTING, STATEMENT_SETTING},
+};
 
 const LIMIT_QUERY: &str =
     "select nullif(setting::int, 0) from pg_catalog.pg_settings where name = $1";
@@ -20,16 +24,22 @@ pub(super) async fn choose(
     timeout: Duration,
     connection: &mut PgConnection,
 ) -> Result<ServerLimits, Error> {
-    let statement_timeout = read_limit(connection, "statement_timeout").await?;
-    let idle_timeout = read_limit(connection, "idle_in_transaction_session_timeout").await?;
+    let statement_timeout = read_limit(connection, STATEMENT_SETTING).await?;
+    let idle_timeout = read_limit(connection, IDLE_SETTING).await?;
 
-    let statement = timeouts::for_abandoned_statement(timeout);
-    let idle = timeouts::for_abandoned_transaction(timeout);
+    let statement = time_limit::for_abandoned_statement(timeout);
+    let idle = time_limit::for_abandoned_transaction(timeout);
     Ok(ServerLimits {
         lock: Some(timeout.min(statement_timeout) / 2),
-        statement: (statement <= statement_timeout).then_some(statement),
-        idle_in_transaction: (idle <= idle_timeout).then_some(idle),
+        statement: unless_lower(statement, statement_timeout),
+        idle_in_transaction: unless_lower(idle, idle_timeout),
     })
+}
+
+/// Returns `ours`, unless the present limit is lower. That may be our own, which the transaction of
+/// this check has set, so both are compared as the server stores them.
+fn unless_lower(ours: Duration, present: Duration) -> Option<Duration> {
+    (time_limit::to_milliseconds(ours) <= time_limit::to_milliseconds(present)).then_some(ours)
 }
 
 /// Reads a time limit of the session. Returns [`Duration::MAX`] if the limit is turned off.

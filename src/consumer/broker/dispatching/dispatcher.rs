@@ -35,6 +35,10 @@ const LEASE_TIME: Duration = Duration::from_millis(100);
 /// How often the health is updated, and messages that the broker has taken back are dropped.
 const SWEEP_INTERVAL: Duration = Duration::from_millis(250);
 
+/// How many attempts may run beyond the concurrency, for messages that the broker is about to drop.
+/// They need no database, and handlers that hang must not hold them up.
+const URGENT_SLOTS: usize = 10;
+
 /// A number of messages, with the size of their payloads.
 #[derive(Clone, Copy, Default)]
 struct Load {
@@ -134,7 +138,10 @@ impl<'a, R: Receipt> Dispatcher<'a, R> {
                 // The next turn starts the batch.
                 Some(()) = batch_is_due => {}
                 _ = sweep.tick() => self.sweep(),
-                () = &mut shutdown, if !self.is_stopping => self.is_stopping = true,
+                () = &mut shutdown, if !self.is_stopping => {
+                    self.is_stopping = true;
+                    self.queue.hurry_those_near_limit();
+                }
             }
         }
     }
@@ -169,10 +176,14 @@ impl<'a, R: Receipt> Dispatcher<'a, R> {
 
     /// Takes the next batch from the queue, if one is ready and another attempt may begin.
     fn start_batch(&mut self) -> Option<(Vec<Held<R>>, Attempt)> {
-        if !self.may_start_attempt() {
+        if self.running >= self.settings.concurrency + URGENT_SLOTS {
             return None;
         }
-        let batch = self.queue.take(self.batch_wait(), self.retries_from())?;
+        let batch = match self.queue.take_urgent() {
+            Some(urgent) => urgent,
+            None if !self.may_start_attempt() => return None,
+            None => self.queue.take(self.batch_wait(), self.retries_from())?,
+        };
         let attempt = self.queue.begin_attempt(&batch, self.is_prefetch_full());
         self.running += 1;
         Some((batch, attempt))
@@ -217,7 +228,8 @@ impl<'a, R: Receipt> Dispatcher<'a, R> {
         self.acknowledging.bytes -= load.bytes;
     }
 
-    /// When the next batch is due. `None` if it must wait for a delivery or for a free slot.
+    /// When the next batch is due. `None` if it must wait for a delivery or for a free slot. The
+    /// retry of an urgent message begins after the next sweep at the latest.
     fn next_batch_at(&self) -> Option<Instant> {
         if !self.may_start_attempt() {
             return None;

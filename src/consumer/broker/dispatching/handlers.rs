@@ -1,9 +1,6 @@
 //! Calls the user's handler, either for each message or once for the whole batch. A call never gets
 //! a duplicate or an empty list, and its panic or timeout becomes an ordinary error.
 
-use std::time::Duration;
-
-use tokio::time::{Instant, timeout};
 use tracing::Instrument;
 
 use super::{queue::Held, span::Spans};
@@ -13,8 +10,8 @@ use crate::consumer::{
         delivery::Delivery,
         panics,
         settings::{HandlerKind, Settings},
-        timeouts,
     },
+    time_limit::TimeLimit,
     transaction::SharedConnection,
 };
 
@@ -24,9 +21,7 @@ pub(super) struct Handlers<'a> {
     /// The place of each message in the order of arrival.
     numbers: Vec<u64>,
     spans: &'a mut Spans,
-    pub(super) started_at: Instant,
-    /// The time that all handlers have together.
-    limit: Duration,
+    pub(super) limit: TimeLimit,
     /// Whether the insert into the inbox has succeeded.
     pub(super) has_claimed: bool,
     /// The indexes of the messages of the call that is running. They stay if that call fails.
@@ -40,15 +35,10 @@ impl<'a> Handlers<'a> {
             kind: settings.handler_kind,
             numbers: batch.iter().map(|held| held.number).collect(),
             spans,
-            started_at: Instant::now(),
-            limit: settings.timeout,
+            limit: TimeLimit::start(settings.inbox.timeout),
             has_claimed: false,
             running: Vec::new(),
         }
-    }
-
-    pub(super) fn is_out_of_time(&self) -> bool {
-        self.started_at.elapsed() >= self.limit
     }
 
     /// Runs the handler for the new messages, and returns their number. `new_indexes` is in
@@ -63,9 +53,8 @@ impl<'a> Handlers<'a> {
     where
         F: Future<Output = Result<(), BoxError>>,
     {
-        // If the claim has used up the time, the handler must not be blamed for that.
-        if !new_indexes.is_empty() && self.is_out_of_time() {
-            return Err(timeouts::database_timeout_error(self.limit));
+        if !new_indexes.is_empty() {
+            self.limit.check_after_claim()?;
         }
         self.has_claimed = true;
         self.spans.record_duplicates(&new_indexes);
@@ -91,13 +80,11 @@ impl<'a> Handlers<'a> {
                 .collect();
             let span = self.spans.begin_call(indexes, &deliveries);
             let handler = handler.clone();
-            let limit = self.limit;
-            let time_left = limit.saturating_sub(self.started_at.elapsed());
             connection
-                .run_handler(move |transaction| {
+                .run_handler(self.limit, move |transaction| async move {
                     // The call is inside the future, so that its panic is caught too.
                     let handling = async move { handler(transaction, deliveries).await };
-                    catch_panic_or_timeout(time_left, limit, handling)
+                    panics::catch_async(handling).await.flatten()
                 })
                 .instrument(span)
                 .await?;
@@ -105,17 +92,5 @@ impl<'a> Handlers<'a> {
 
         self.running.clear();
         Ok(new_indexes.len())
-    }
-}
-
-/// Turns a handler's panic, or the end of its time, into an error.
-async fn catch_panic_or_timeout(
-    time_left: Duration,
-    limit: Duration,
-    handling: impl Future<Output = Result<(), BoxError>>,
-) -> Result<(), BoxError> {
-    match timeout(time_left, panics::catch_async(handling)).await {
-        Ok(result) => result.flatten(),
-        Err(_) => Err(timeouts::TimeLimitExceeded(limit).into()),
     }
 }

@@ -105,13 +105,16 @@ impl<R> Held<R> {
     }
 }
 
-/// Each lane is either ready, asleep, or blocked by a batch that is being processed.
+/// Each lane is either ready, asleep, urgent, or blocked by a batch that is being processed.
 pub(crate) struct Queue<R> {
     lanes: HashMap<Lane, VecDeque<Held<R>>>,
     /// The lanes whose first message is due, in the order in which they are served.
     ready: VecDeque<Lane>,
     /// The lanes whose first message waits for a retry, with the time of that retry.
     asleep: BTreeSet<(Instant, Lane)>,
+    /// The lanes whose message must be saved from the broker's delivery limit, with the time at
+    /// which it is due. Such a message needs no handler, so it must not wait for one.
+    urgent: BTreeSet<(Instant, Lane)>,
     batch_size: usize,
     /// The number of messages in the lanes, without those that are being processed.
     waiting: usize,
@@ -130,6 +133,7 @@ impl<R: Receipt> Queue<R> {
             lanes: HashMap::new(),
             ready: VecDeque::new(),
             asleep: BTreeSet::new(),
+            urgent: BTreeSet::new(),
             batch_size,
             waiting: 0,
             arrivals: BTreeMap::new(),
@@ -205,6 +209,9 @@ impl<R: Receipt> Queue<R> {
         // A lane that exists is already ready, asleep or blocked, so only a new one is scheduled.
         if let Some(messages) = self.lanes.get_mut(&lane) {
             messages.push_back(held);
+        } else if held.limit.is_reached {
+            self.lanes.insert(lane.clone(), VecDeque::from([held]));
+            self.urgent.insert((now, lane));
         } else {
             self.lanes.insert(lane.clone(), VecDeque::from([held]));
             self.ready.push_back(lane);
@@ -241,6 +248,31 @@ impl<R: Receipt> Queue<R> {
         };
         self.waiting -= batch.len();
         Some(batch)
+    }
+
+    /// Removes the next urgent message that is due, as a batch of its own.
+    pub(crate) fn take_urgent(&mut self) -> Option<Vec<Held<R>>> {
+        self.urgent
+            .first()
+            .filter(|(due, _)| *due <= Instant::now())?;
+        let (_, lane) = self.urgent.pop_first()?;
+        let held = self.lanes.get_mut(&lane)?.pop_front()?;
+        self.waiting -= 1;
+        Some(vec![held])
+    }
+
+    /// Makes the waiting messages urgent that are near the delivery limit. Call it at shutdown,
+    /// because returning them to the broker would bring them closer to that limit.
+    pub(crate) fn hurry_those_near_limit(&mut self) {
+        let now = Instant::now();
+        for lane in self.unschedule_lanes() {
+            let first = self.lanes.get(&lane).and_then(VecDeque::front);
+            if first.is_some_and(|held| held.limit.back_of_queue.is_some()) {
+                self.urgent.insert((now, lane));
+            } else {
+                self.schedule_lane(lane);
+            }
+        }
     }
 
     /// Describes the attempt that begins now at a batch from [`Queue::take`].
@@ -305,7 +337,10 @@ impl<R: Receipt> Queue<R> {
         for held in &revoked {
             self.remove_from_totals(held);
         }
-        self.reschedule_lanes();
+        // The first message of any lane may have changed.
+        for lane in self.unschedule_lanes() {
+            self.schedule_lane(lane);
+        }
     }
 
     /// Takes a batch, if it is full or has waited long enough.
@@ -386,29 +421,28 @@ impl<R: Receipt> Queue<R> {
         self.bytes -= held.delivery.payload.len();
     }
 
-    /// Makes a lane ready or lets it sleep, as its first message requires. Removes an empty lane.
+    /// Makes a lane urgent, ready or asleep, as its first message requires. Removes an empty lane.
     fn schedule_lane(&mut self, lane: Lane) {
         let Some(first) = self.lanes.get(&lane).and_then(VecDeque::front) else {
             self.lanes.remove(&lane);
             return;
         };
-        if first.due <= Instant::now() {
+        if first.limit.is_reached {
+            self.urgent.insert((first.due, lane));
+        } else if first.due <= Instant::now() {
             self.ready.push_back(lane);
         } else {
             self.asleep.insert((first.due, lane));
         }
     }
 
-    /// Schedules every lane that is not blocked, because its first message may have changed.
-    fn reschedule_lanes(&mut self) {
-        let ready = mem::take(&mut self.ready);
-        let asleep = mem::take(&mut self.asleep);
-        for lane in ready {
-            self.schedule_lane(lane);
+    /// Returns every lane that is not blocked. The caller must schedule each of them again.
+    fn unschedule_lanes(&mut self) -> Vec<Lane> {
+        let mut lanes = Vec::from(mem::take(&mut self.ready));
+        for timed in [&mut self.asleep, &mut self.urgent] {
+            lanes.extend(mem::take(timed).into_iter().map(|(_, lane)| lane));
         }
-        for (_, lane) in asleep {
-            self.schedule_lane(lane);
-        }
+        lanes
     }
 }
 

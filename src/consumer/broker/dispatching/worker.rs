@@ -21,10 +21,11 @@ use crate::consumer::{
         },
         settings::Settings,
         source::Receipt,
-        timeouts::{self, ANSWER_TIMEOUT, DEFAULT_BACKOFF},
+        timeouts::{self, DEFAULT_BACKOFF},
     },
     lock,
     retry_rules::Blame,
+    time_limit,
     transaction::Lease,
 };
 
@@ -116,7 +117,8 @@ impl Worker<'_> {
     ///
     /// 1. A message whose dead letter could not be stored is published again.
     /// 2. A message without an inbox row fails, unless the row can be built now.
-    /// 3. Any other batch is processed in a transaction.
+    /// 3. At shutdown, a message that is near the delivery limit moves to the back of its queue.
+    /// 4. Any other batch is processed in a transaction.
     pub(crate) async fn attempt<R, F>(
         &self,
         batch: &mut [Held<R>],
@@ -128,7 +130,7 @@ impl Worker<'_> {
         R: Receipt,
         F: Future<Output = Result<(), BoxError>>,
     {
-        // The first two cases need no database, so they release the connection before they wait.
+        // Only the last case needs the database. The others release the connection before waiting.
         if let [held] = batch
             && let Some(reason) = held.dead_letter_reason.clone()
         {
@@ -145,6 +147,12 @@ impl Worker<'_> {
             let failed = Failed::from(error.clone());
             self.plan_retry_or_dead_letter(held, failed, attempt);
             return self.carry_out_plan(held).await;
+        }
+        if let [held] = batch
+            && self.stopping.is_cancelled()
+        {
+            drop(spare_lease);
+            return move_to_back_if_near_limit(held).await;
         }
         self.process(batch, attempt, spare_lease, handler).await
     }
@@ -212,15 +220,14 @@ impl Worker<'_> {
             |connection, new_indexes| handlers.run(connection, deliveries, new_indexes, handler);
         let transaction = self.settings.inbox.transact(&mut lease, &messages, handle);
 
-        // The handlers have their own time limit. This longer one catches a silent database.
-        let limit = self.settings.timeout.saturating_add(ANSWER_TIMEOUT);
+        let limit = time_limit::for_silent_database(self.settings.inbox.timeout);
         let result = timeout(limit, transaction).await;
         let error = match result {
             Ok(Ok((_, processed))) => return Ok((lease, processed)),
             Ok(Err(error)) if error.is_connection_lost && handlers.has_claimed => {
                 // The diagnosis may need this connection's place in the pool.
                 drop(lease);
-                let duration = handlers.started_at.elapsed();
+                let duration = handlers.limit.started_at.elapsed();
                 lost_connection::diagnose(&self.settings.pool, error, duration).await
             }
             Ok(Err(mut error)) => {
@@ -229,14 +236,14 @@ impl Worker<'_> {
                 error
             }
             Err(_) => {
-                let error = timeouts::database_timeout_error(limit);
+                let error = time_limit::database_timeout_error(limit);
                 lost_connection::log_abandoned(&error);
                 error
             }
         };
         Err(Failed {
             error,
-            is_claim_too_slow: !handlers.has_claimed && handlers.is_out_of_time(),
+            is_claim_too_slow: !handlers.has_claimed && handlers.limit.check_after_claim().is_err(),
             in_handler: handlers.running,
             has_reached_handler: handlers.has_claimed,
         })
@@ -497,8 +504,8 @@ fn deliveries_of<R>(batch: &[Held<R>]) -> Vec<Delivery> {
 }
 
 /// Moves a message that has to wait to the back of the broker's queue, if it is near the delivery
-/// limit. That resets its count. This is safe because the process has survived an attempt at it, so
-/// it is not a message that crashes the process.
+/// limit. That resets its count. It cannot keep a message alive that crashes the process, because
+/// the process has survived an attempt at the message, or has lived until its shutdown.
 async fn move_to_back_if_near_limit<R>(held: &Held<R>) -> Ending {
     let Some(back_of_queue) = &held.limit.back_of_queue else {
         return Ending::Again;

@@ -54,12 +54,12 @@ const NOT_ALLOWED: u16 = 530;
 /// when one message remains unacknowledged for 30 minutes. The library keeps messages below the
 /// limit of 20 as follows:
 ///
-/// 1. Messages that have been returned at least 5 times are fetched one at a time, so that a crash
-///    can be attributed to a single message.
-/// 2. If such a message has to wait for a retry, it is copied to the back of the queue, which
-///    resets its delivery count.
+/// 1. A consumer that starts at a message which has been returned at least 5 times fetches such
+///    messages one at a time, so that a crash can be attributed to a single message.
+/// 2. If such a message has to wait for a retry, or is still waiting when the consumer shuts down,
+///    it is copied to the back of the queue, which resets its delivery count.
 /// 3. A message that has been returned 15 times is moved to the dead-letter queue, because it may
-///    be crashing the process.
+///    be crashing the process. That happens when it arrives, even if all handlers are busy.
 ///
 /// # Order
 /// Moving a message to the back of the queue would change the [order of

@@ -6,8 +6,8 @@ use sqlx::{PgPool, Row};
 
 use crate::consumer::{
     Error, ErrorKind,
-    broker::timeouts::{self, ANSWER_TIMEOUT, TimeLimitExceeded},
     pool::PooledConnection,
+    time_limit::{self, ANSWER_TIMEOUT, TimeLimitExceeded},
 };
 
 /// The shortest time limit after which the server ends a session, in milliseconds. It is null if
@@ -26,7 +26,8 @@ const SESSION_LIMIT_QUERY: &str = "select min(nullif(setting::int, 0)) from pg_c
 /// 3. Otherwise the error keeps its kind.
 pub(crate) async fn diagnose(pool: &PgPool, error: Error, duration: Duration) -> Error {
     let mut error = explain_time_limit(error);
-    let Ok(limit) = timeouts::await_database(ANSWER_TIMEOUT, read_session_limit(pool)).await else {
+    let Ok(limit) = time_limit::await_database(ANSWER_TIMEOUT, read_session_limit(pool)).await
+    else {
         error.is_connection_lost = false;
         return error;
     };
