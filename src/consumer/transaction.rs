@@ -135,13 +135,12 @@ impl Lease {
             }
 
             nesting::add_spare_level(&mut connection).await?;
-            // A series pays this round trip once, and so has no subtransaction. A single
-            // transaction would pay it for each message, and keeps the savepoint instead.
-            if self.later_settings.is_some() {
-                let sql = format!("{}; show transaction_isolation", nesting::RELEASE_SAVEPOINT);
-                for row in connection.fetch_all(AssertSqlSafe(sql)).await? {
-                    self.marks_in_advance = row.try_get::<&str, _>(0)? == "read committed";
-                }
+            // The savepoint goes at once. In a subtransaction, the `xmin` of the handler's rows
+            // would differ from the id of their transaction.
+            let sql = format!("{}; show transaction_isolation", nesting::RELEASE_SAVEPOINT);
+            for row in connection.fetch_all(AssertSqlSafe(sql)).await? {
+                let is_read_committed = row.try_get::<&str, _>(0)? == "read committed";
+                self.marks_in_advance = is_read_committed && self.later_settings.is_some();
             }
             Ok(())
         };

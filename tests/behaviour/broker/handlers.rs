@@ -361,9 +361,9 @@ async fn savepoints_and_failed_handlers_cause_no_split_and_no_complaint_of_the_s
 }
 
 #[tokio::test]
-async fn a_consumer_opens_no_subtransaction() {
+async fn no_handler_runs_in_a_subtransaction() {
     let database = prepared().await;
-    for way in [Way::Run, Way::BatchedRun, Way::RunBatches] {
+    for way in WAYS {
         let scripts: Vec<_> = (0..BATCH).map(|_| Script::always(&[Work])).collect();
         assert_once_or_dead(&database, inbox("inbox"), way, &scripts).await;
         let apart = "select count(*) from work where xmin not in (select xmin from inbox)";

@@ -68,8 +68,8 @@ async fn measure(database: &Database, port: u16, inbox: Inbox) -> [u64; 4] {
 }
 
 /// A consumer needs the claim and the commit, and a check between two calls of its handler.
-/// `process` also needs BEGIN, a savepoint, and the pool's two pings.
-const ROUND_TRIPS: [u64; 4] = [2, 2 + BATCH as u64 - 1, 2, 6];
+/// `process` also needs BEGIN, a savepoint and its release, and the pool's two pings.
+const ROUND_TRIPS: [u64; 4] = [2, 2 + BATCH as u64 - 1, 2, 7];
 
 #[tokio::test]
 async fn new_messages_take_few_round_trips() {
