@@ -1,6 +1,6 @@
 //! Message ids. Placeholders such as an empty id are refused, as they cause false duplicates.
 
-use std::fmt;
+use std::{fmt, sync::Arc};
 
 use chrono::{DateTime, Utc};
 use uuid::Uuid;
@@ -23,7 +23,7 @@ const MISSING_VALUES: [&str; 6] = ["null", "NULL", "nil", "<nil>", "None", "unde
 /// # Ok::<(), inboxd::consumer::InvalidId>(())
 /// ```
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct MessageId(String);
+pub struct MessageId(Arc<str>);
 
 /// The error that is returned for a value that cannot be used as a message id, such as an empty
 /// string. Its text includes the value and the reason.
@@ -56,7 +56,7 @@ impl MessageId {
                     message has no id, so unrelated messages would be mistaken for duplicates",
             });
         }
-        Ok(Self(id))
+        Ok(Self(id.into()))
     }
 
     /// Derives a UUIDv7 from the creation time of an event and a name that is unique to that event.
@@ -124,7 +124,7 @@ impl MessageId {
         let mut rest = [0; 10];
         rest.copy_from_slice(&hash.as_bytes()[6..]);
         let id = uuid::Builder::from_unix_timestamp_millis(millis, &rest).into_uuid();
-        Self(id.to_string())
+        Self(id.to_string().into())
     }
 }
 
@@ -136,7 +136,7 @@ impl fmt::Display for MessageId {
 
 impl PartialEq<&str> for MessageId {
     fn eq(&self, other: &&str) -> bool {
-        self.0 == *other
+        self.as_str() == *other
     }
 }
 

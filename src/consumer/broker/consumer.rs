@@ -331,8 +331,23 @@ impl Consumer {
     /// The handler is cloned for each message, so it should borrow any shared state, or hold it in
     /// an `Arc`.
     ///
-    /// All calls of the handler run in the task that awaits this method, so the handler must not
-    /// block the thread.
+    /// # CPU-heavy work
+    /// All calls of the handler run on the one task that awaits this method, whatever the
+    /// concurrency. They therefore share one core, and a call that computes or blocks holds up all
+    /// others. Move such work to another thread, and use the transaction when it has returned:
+    /// ```no_run
+    /// use inboxd::consumer::{HandlerTransaction, broker::Delivery};
+    /// # fn make_thumbnail(_: &[u8]) -> Vec<u8> { Vec::new() }
+    ///
+    /// async fn store(mut work: HandlerTransaction, image: Delivery) -> anyhow::Result<()> {
+    ///     let thumbnail = tokio::task::spawn_blocking(move || make_thumbnail(&image.payload));
+    ///     let insert = sqlx::query("insert into thumbnails (image) values ($1)");
+    ///     insert.bind(thumbnail.await?).execute(&mut *work).await?;
+    ///     Ok(())
+    /// }
+    /// ```
+    /// At the [time limit](Consumer::with_timeout), the handler is cancelled, but the thread runs
+    /// to its end.
     ///
     /// # Errors
     /// Returns an error only if retrying cannot help, as in these cases:

@@ -8,6 +8,7 @@ use tokio::time::sleep;
 
 use super::{
     health::trickle,
+    rules::consume,
     silence::{Gated, pool_of_one},
     *,
 };
@@ -124,4 +125,30 @@ async fn process_undisturbed(
         .await
         .unwrap();
     assert_eq!((calls.into_inner(), source.acknowledged()), (1, 1));
+}
+
+#[tokio::test]
+async fn work_that_a_handler_moves_to_another_thread_holds_up_no_other_message() {
+    let database = prepared().await;
+    let (finish, finished) = std::sync::mpsc::channel();
+    let finished = std::sync::Mutex::new(Some(finished));
+    // The first message blocks its thread until the last one has reached its handler.
+    let handler = async |transaction, delivery: Delivery| {
+        if delivery.id == "0" {
+            let finished = finished.lock().unwrap().take().unwrap();
+            tokio::task::spawn_blocking(move || finished.recv_timeout(PATIENCE)).await??;
+        } else if delivery.id == "19" {
+            finish.send(())?;
+        }
+        work(transaction, delivery).await
+    };
+
+    let consumer = consumer(&database.pool)
+        .with_concurrency(2)
+        .with_attempts(1);
+    assert_eq!(
+        consume(consumer, numbered(0..20, 1), handler).await,
+        [""; 0]
+    );
+    assert_worked_once_in_order(&database, 20).await;
 }

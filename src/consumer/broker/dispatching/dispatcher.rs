@@ -39,6 +39,9 @@ const SWEEP_INTERVAL: Duration = Duration::from_millis(250);
 /// They need no database, and handlers that hang must not hold them up.
 const URGENT_SLOTS: usize = 10;
 
+/// `join_all` polls up to this many futures in place. With more, it allocates a task for each.
+const ACKS_PER_JOIN: usize = 30;
+
 /// A number of messages, with the size of their payloads.
 #[derive(Clone, Copy, Default)]
 struct Load {
@@ -324,9 +327,16 @@ impl<'a, R: Receipt> Dispatcher<'a, R> {
 /// Acknowledges a settled batch. A failure is only logged, because the broker then redelivers the
 /// message, and the inbox skips it if it was committed.
 async fn acknowledge<R: Receipt>(batch: Vec<Held<R>>) {
+    let mut groups = Vec::new();
+    let mut rest = batch.into_iter();
+    while rest.len() > 0 {
+        let group = rest.by_ref().take(ACKS_PER_JOIN);
+        groups.push(join_all(group.map(|held| held.receipt.ack())));
+    }
+
     let acks = async {
-        let results = join_all(batch.into_iter().map(|held| held.receipt.ack())).await;
-        results.into_iter().collect::<Result<(), _>>()
+        let results = join_all(groups).await;
+        results.into_iter().flatten().collect::<Result<(), _>>()
     };
     if let Err(error) = timeouts::await_broker(acks).await {
         tracing::warn!(%error, "could not acknowledge a message, so the broker may redeliver it");

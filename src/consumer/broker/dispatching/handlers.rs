@@ -74,10 +74,8 @@ impl<'a> Handlers<'a> {
                 connection.check_transaction().await?;
             }
             indexes.clone_into(&mut self.running);
-            let deliveries: Vec<_> = indexes
-                .iter()
-                .filter_map(|index| unhandled[*index].take())
-                .collect();
+            let mut deliveries = Vec::with_capacity(indexes.len());
+            deliveries.extend(indexes.iter().filter_map(|index| unhandled[*index].take()));
             let span = self.spans.begin_call(indexes, &deliveries);
             let handler = handler.clone();
             connection

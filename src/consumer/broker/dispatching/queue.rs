@@ -35,7 +35,7 @@ enum Lane {
 pub(crate) struct Arrival<R> {
     pub(crate) received: Received<R>,
     pub(crate) id: Option<MessageId>,
-    pub(crate) ordering_key: Option<Vec<u8>>,
+    pub(crate) ordering_key: Option<Arc<[u8]>>,
     /// False if the message has no id, or if the function for its ordering key has panicked.
     pub(crate) has_place_in_order: bool,
     /// The row to insert into the inbox, or the error for which the message has none.
@@ -183,7 +183,7 @@ impl<R: Receipt> Queue<R> {
         self.arrivals.insert(self.last_number, now);
 
         let lane = match arrival.ordering_key {
-            Some(key) => Lane::Key(key.into()),
+            Some(key) => Lane::Key(key),
             None => Lane::Own(self.last_number),
         };
         // A message without a row would fail any batch that it joined.
@@ -395,7 +395,7 @@ impl<R: Receipt> Queue<R> {
     fn fill_batch(&mut self, now: Instant) -> Vec<Held<R>> {
         // The smallest `max_batch` among the messages taken so far.
         let mut limit = self.batch_size;
-        let mut batch = Vec::new();
+        let mut batch = Vec::with_capacity(limit.min(self.waiting));
         while let Some(lane) = self.ready.front()
             && let Some(messages) = self.lanes.get_mut(lane)
         {

@@ -491,16 +491,23 @@ impl Worker<'_> {
 }
 
 fn inbox_rows<R>(batch: &[Held<R>]) -> Result<Vec<Message>, Error> {
-    batch.iter().map(|held| held.message.clone()).collect()
+    let mut rows = Vec::with_capacity(batch.len());
+    for held in batch {
+        rows.push(held.message.clone()?);
+    }
+    Ok(rows)
 }
 
 /// The messages as their handlers get them, with the same indexes as in the batch. None is left
 /// out, because a message without an id has no inbox row and never reaches [`Worker::process`].
 fn deliveries_of<R>(batch: &[Held<R>]) -> Vec<Delivery> {
-    batch
-        .iter()
-        .filter_map(|held| Some(held.delivery.clone().with_id(held.id.clone()?)))
-        .collect()
+    let mut deliveries = Vec::with_capacity(batch.len());
+    for held in batch {
+        if let Some(id) = &held.id {
+            deliveries.push(held.delivery.clone().with_id(id.clone()));
+        }
+    }
+    deliveries
 }
 
 /// Moves a message that has to wait to the back of the broker's queue, if it is near the delivery

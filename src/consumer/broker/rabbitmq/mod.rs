@@ -308,7 +308,8 @@ impl Source for RabbitSource {
                 && let Some(window) = self.prefetch.better_window(&message)
             {
                 self.prefetch.set_window(window);
-                timeout(CONNECT_TIMEOUT, self.subscribe()).await??;
+                // The box keeps this large future out of the one that is built for every message.
+                timeout(CONNECT_TIMEOUT, Box::pin(self.subscribe())).await??;
                 continue;
             }
 

@@ -1,6 +1,8 @@
 //! Finds the id, the ordering key and the inbox row of a delivery. If one of the user's functions
 //! fails or panics, the message is queued with that error, and the run continues.
 
+use std::sync::Arc;
+
 use crate::consumer::{
     BoxError, Error, ErrorKind, Failure, Message, MessageId,
     broker::{
@@ -73,7 +75,7 @@ fn to_arrival<R>(settings: &Settings, mut received: Received<R>) -> Arrival<R> {
         ordering_key = find_ordering_key(settings, &delivery);
         has_place_in_order = true;
         if delivery.key.is_none() {
-            delivery.key.clone_from(&ordering_key);
+            delivery.key = ordering_key.as_deref().map(Vec::from);
         }
         inbox_row(settings, &delivery)
     });
@@ -95,10 +97,10 @@ fn find_id(settings: &Settings, delivery: &RawDelivery) -> Result<MessageId, Box
     id.ok_or_else(|| settings.id_source.missing_id_reason().into())
 }
 
-fn find_ordering_key(settings: &Settings, delivery: &Delivery) -> Option<Vec<u8>> {
+fn find_ordering_key(settings: &Settings, delivery: &Delivery) -> Option<Arc<[u8]>> {
     match &settings.find_key {
-        Some(find_key) => find_key(delivery).map(String::into_bytes),
-        None => delivery.key.clone(),
+        Some(find_key) => find_key(delivery).map(|key| key.as_bytes().into()),
+        None => delivery.key.as_deref().map(Arc::from),
     }
 }
 

@@ -69,7 +69,9 @@ impl<'a, S: Source> Receiver<'a, S> {
 
     async fn connect_and_receive(&mut self) -> Result<Option<Received<S::Receipt>>, SourceError> {
         if !self.is_connected {
-            timeout(CONNECT_TIMEOUT, self.source.connect(self.demand))
+            // The box keeps this large future out of the one that is built for every message.
+            let connecting = Box::pin(self.source.connect(self.demand));
+            timeout(CONNECT_TIMEOUT, connecting)
                 .await
                 .map_err(|_| format!("connecting timed out after {CONNECT_TIMEOUT:?}"))??;
             self.is_connected = true;

@@ -1,6 +1,6 @@
 //! A column of an inbox table, and the text in which a value is sent to it.
 
-use std::str::FromStr;
+use std::{borrow::Cow, str::FromStr};
 
 use sqlx::{Row, postgres::PgRow};
 use uuid::Uuid;
@@ -58,46 +58,48 @@ impl Column {
     }
 
     /// Encodes a value as text. UUIDs and integers are normalised to match PostgreSQL's output.
-    pub(super) fn encode(&self, value: &[u8]) -> Result<String, Error> {
+    pub(super) fn encode<'v>(&self, value: &'v [u8]) -> Result<Cow<'v, str>, Error> {
         if self.type_name == "bytea" {
-            return Ok(encode_bytea(value));
+            return Ok(encode_bytea(value).into());
         }
 
         let text = str::from_utf8(value).map_err(|_| self.rejection("is not valid UTF-8"))?;
         match self.type_name.as_str() {
-            "smallint" => self.encode_integer::<i16>(text),
-            "integer" => self.encode_integer::<i32>(text),
-            "bigint" => self.encode_integer::<i64>(text),
+            "smallint" => self.encode_integer::<i16>(text).map(Cow::Owned),
+            "integer" => self.encode_integer::<i32>(text).map(Cow::Owned),
+            "bigint" => self.encode_integer::<i64>(text).map(Cow::Owned),
             "uuid" => match Uuid::try_parse(text) {
-                Ok(uuid) => Ok(uuid.to_string()),
+                Ok(uuid) => Ok(encode_uuid(uuid, text)),
                 // PostgreSQL accepts further forms, so let it decide.
-                Err(_) => Ok(text.to_owned()),
+                Err(_) => Ok(text.into()),
             },
             // PostgreSQL parses the text of every other type.
-            _ => Ok(text.to_owned()),
+            _ => Ok(text.into()),
         }
     }
 
     /// Encodes a message id. For a `uuid` column, an id that is not a UUID is hashed to one.
-    pub(super) fn encode_id(&self, id: &MessageId) -> Result<String, Error> {
+    pub(super) fn encode_id<'v>(&self, id: &'v MessageId) -> Result<Cow<'v, str>, Error> {
         if self.type_name == "uuid" {
-            return Ok(id.uuid().to_string());
+            return Ok(encode_uuid(id.uuid(), id.as_str()));
         }
         self.encode(id.as_str().as_bytes())
     }
 
     /// Encodes a topic. Outside a key it is only a note, so it is cut to fit the column and loses
     /// its NUL characters, instead of rejecting the message.
-    pub(super) fn encode_topic(&self, topic: &str) -> Result<String, Error> {
-        if self.is_in_key() {
+    pub(super) fn encode_topic<'v>(&self, topic: &'v str) -> Result<Cow<'v, str>, Error> {
+        let max_length = self.max_length.unwrap_or(usize::MAX);
+        let fits = topic.len() <= max_length && !topic.contains('\0');
+        if fits || self.is_in_key() {
             return self.encode(topic.as_bytes());
         }
         let fitting: String = topic
             .chars()
             .filter(|character| *character != '\0')
-            .take(self.max_length.unwrap_or(usize::MAX))
+            .take(max_length)
             .collect();
-        self.encode(fitting.as_bytes())
+        Ok(self.encode(fitting.as_bytes())?.into_owned().into())
     }
 
     /// The error for a message whose value this column cannot store.
@@ -112,6 +114,17 @@ impl Column {
             Ok(number) => Ok(number.to_string()),
             Err(_) => Err(self.rejection("is not an integer that fits the column's type")),
         }
+    }
+}
+
+/// Encodes a UUID as PostgreSQL prints it. The text that it came from usually has that form.
+fn encode_uuid(uuid: Uuid, source: &str) -> Cow<'_, str> {
+    let mut buffer = Uuid::encode_buffer();
+    let printed: &str = uuid.hyphenated().encode_lower(&mut buffer);
+    if printed == source {
+        Cow::Borrowed(source)
+    } else {
+        Cow::Owned(printed.to_owned())
     }
 }
 

@@ -1,6 +1,10 @@
 //! The statements that insert messages into an inbox table, one at a time or as a batch.
 
-use std::collections::{HashMap, hash_map::Entry};
+use std::{
+    borrow::Cow,
+    collections::{HashMap, hash_map::Entry},
+    slice,
+};
 
 use sqlx::{AssertSqlSafe, PgConnection, Postgres, Row, postgres::PgArguments, query::Query};
 
@@ -10,7 +14,10 @@ use crate::{
     name::{QualifiedName, quote},
 };
 
-/// The text of each column of a row. `None` is null.
+/// The text of a column, which is borrowed from its message if possible. `None` is null.
+type Value<'m> = Option<Cow<'m, str>>;
+
+/// The text of each column of a key. `None` is null.
 pub(super) type Values = Vec<Option<String>>;
 
 /// The user's settings for an inbox table. Everything else is read from the database.
@@ -65,8 +72,8 @@ impl Insert<'_> {
         message: &Message,
     ) -> Result<Claim, Error> {
         let mut query = self.build_query(self.single_insert_sql());
-        for value in self.encode_row(message)? {
-            query = query.bind(value);
+        for value in self.encode_rows(slice::from_ref(message))? {
+            query = query.bind(value.as_deref());
         }
         let result = query.execute(connection).await;
         match result.map_err(Error::from_own_statement)?.rows_affected() {
@@ -83,25 +90,24 @@ impl Insert<'_> {
     ) -> Result<Vec<Claim>, Error> {
         // The statement takes only the first message with each key. A later one that differs from
         // it is inserted on its own, because a migration may have added a column to the key.
-        let mut first_with_key = HashMap::new();
+        let values = self.encode_rows(messages)?;
+        let mut first_with_key = HashMap::with_capacity(messages.len());
         let mut variants = Vec::new();
-        let mut arrays = vec![Vec::new(); self.columns.len()];
-        for (index, message) in messages.iter().enumerate() {
-            let values = self.encode_row(message)?;
-            match first_with_key.entry(values[..self.key_length].to_vec()) {
+        let mut sent = Vec::with_capacity(messages.len());
+        for (index, row) in values.chunks(self.columns.len()).enumerate() {
+            match first_with_key.entry(&row[..self.key_length]) {
                 Entry::Vacant(entry) => {
                     entry.insert(index);
-                    for (array, value) in arrays.iter_mut().zip(values) {
-                        array.push(value);
-                    }
+                    sent.push(row);
                 }
-                Entry::Occupied(first) if messages[*first.get()] == *message => {}
+                Entry::Occupied(first) if messages[*first.get()] == messages[index] => {}
                 Entry::Occupied(_) => variants.push(index),
             }
         }
 
         let mut query = self.build_query(self.batch_insert_sql());
-        for array in arrays {
+        for position in 0..self.columns.len() {
+            let array: Vec<_> = sent.iter().map(|row| row[position].as_deref()).collect();
             query = query.bind(array);
         }
         let inserted = query
@@ -110,9 +116,14 @@ impl Insert<'_> {
             .map_err(Error::from_own_statement)?;
 
         let mut claims = vec![Claim::Duplicate; messages.len()];
-        for row in inserted {
-            let key: Values = row.try_get(0).map_err(Error::from_own_statement)?;
-            let Some(&index) = first_with_key.get(&key) else {
+        let mut key = vec![None; self.key_length];
+        for row in &inserted {
+            for (position, value) in key.iter_mut().enumerate() {
+                let text: Option<&str> =
+                    row.try_get(position).map_err(Error::from_own_statement)?;
+                *value = text.map(Cow::Borrowed);
+            }
+            let Some(&index) = first_with_key.get(key.as_slice()) else {
                 return Err(Error::new(
                     ErrorKind::Database,
                     "the insert into the inbox returned a message key that differs from every key \
@@ -143,7 +154,9 @@ impl Insert<'_> {
         let columns = column_list_sql(&self.columns);
         let (batch, values) = (batch_sql(&self.columns), cast_values_sql(&self.columns));
         let key_positions = join_columns(self.key_columns(), |number, _| number.to_string());
-        let key_texts = key_texts_sql(self.key_columns());
+        let key_texts = join_columns(self.key_columns(), |_, column| {
+            format!("{}::text", quote(&column.name))
+        });
         format!(
             "insert into {table} ({columns}) select {values} from {batch} order by {key_positions} \
              on conflict do nothing returning {key_texts}"
@@ -154,17 +167,21 @@ impl Insert<'_> {
         sqlx::query(AssertSqlSafe(statement)).persistent(self.target.uses_prepared_statements)
     }
 
-    fn encode_row(&self, message: &Message) -> Result<Values, Error> {
-        self.columns
-            .iter()
-            .map(|column| self.encode_value(column, message))
-            .collect()
+    /// Returns the values of all columns, for one message after the other.
+    fn encode_rows<'m>(&self, messages: &'m [Message]) -> Result<Vec<Value<'m>>, Error> {
+        let mut values = Vec::with_capacity(messages.len() * self.columns.len());
+        for message in messages {
+            for column in &self.columns {
+                values.push(self.encode_value(column, message)?);
+            }
+        }
+        Ok(values)
     }
 
     pub(super) fn encode_key(&self, message: &Message) -> Result<Values, Error> {
         self.key_columns()
             .iter()
-            .map(|column| self.encode_value(column, message))
+            .map(|column| Ok(self.encode_value(column, message)?.map(Cow::into_owned)))
             .collect()
     }
 
@@ -177,7 +194,7 @@ impl Insert<'_> {
 
     /// Returns the message's text for a column, or `None` for null. A column that the message does
     /// not set is the id or the topic, because `Table::plan` adds no others.
-    fn encode_value(&self, column: &Column, message: &Message) -> Result<Option<String>, Error> {
+    fn encode_value<'m>(&self, column: &Column, message: &'m Message) -> Result<Value<'m>, Error> {
         let text = match message.columns.get(&column.name) {
             Some(Some(value)) => column.encode(value)?,
             // Nulls never conflict, so a duplicate would go undetected.
