@@ -8,10 +8,13 @@ use std::{
     time::{Duration, Instant},
 };
 
-use rdkafka::message::OwnedMessage;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 
-use super::{record::size_in_bytes, unacknowledged::Segment};
+use super::{
+    record::{Origin, size_in_bytes},
+    unacknowledged::Segment,
+};
+use crate::consumer::broker::delivery::RawDelivery;
 
 /// The size of the buffer. librdkafka buffers up to 64 MiB more.
 const CAPACITY_BYTES: usize = 16 * 1024 * 1024;
@@ -27,7 +30,8 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(5);
 
 /// A record, and the offsets in which its acknowledgement is noted.
 pub(super) struct Record {
-    pub(super) message: OwnedMessage,
+    pub(super) delivery: RawDelivery,
+    pub(super) origin: Origin,
     pub(super) segment: Arc<Mutex<Segment>>,
 }
 
@@ -66,7 +70,7 @@ pub(super) fn channel() -> (Writer, Reader) {
 impl Writer {
     /// Adds a record, which [`Writer::flush`] passes on.
     pub(super) fn push(&mut self, record: Record) {
-        let bytes = size_in_bytes(&record.message);
+        let bytes = size_in_bytes(&record.delivery);
         self.overflow.push_back((record, bytes));
         self.overflow_bytes += bytes;
     }

@@ -11,7 +11,6 @@ use rdkafka::{
     Offset,
     consumer::Consumer,
     error::{KafkaError, KafkaResult},
-    message::{Message, OwnedMessage},
 };
 use tokio::sync::{mpsc, oneshot};
 
@@ -21,11 +20,12 @@ use super::{
     errors::{self, Consequence},
     group::Client,
     log_ends::{Inspector, LogEnds},
+    record::{self, Origin},
     unacknowledged::{Partition, Place},
 };
 use crate::consumer::{
     BoxError,
-    broker::{panics, source::SourceError},
+    broker::{delivery::RawDelivery, panics, source::SourceError},
     lock,
 };
 
@@ -158,7 +158,7 @@ impl Poller {
         let mut stored_at = Instant::now();
         while !self.records.is_closed() {
             match self.poll() {
-                Ok(Some(message)) => self.track_and_buffer(message),
+                Ok(Some((delivery, origin))) => self.track_and_buffer(delivery, origin),
                 Ok(None) => {}
                 Err(error) => self.handle_error(&error)?,
             }
@@ -208,9 +208,9 @@ impl Poller {
     }
 
     /// Waits briefly for a record, and copies it out of librdkafka's memory.
-    fn poll(&self) -> KafkaResult<Option<OwnedMessage>> {
+    fn poll(&self) -> KafkaResult<Option<(RawDelivery, Origin)>> {
         let message = self.client.poll(POLL_TIMEOUT).transpose()?;
-        Ok(message.map(|message| message.detach()))
+        Ok(message.as_ref().map(record::copy))
     }
 
     /// Passes a transient error to the consumer, and returns a permanent one.
@@ -251,18 +251,18 @@ impl Poller {
 
     /// Tracks a record, and waits briefly for room in the buffer. If the record begins a segment,
     /// the position is committed.
-    fn track_and_buffer(&mut self, message: OwnedMessage) {
+    fn track_and_buffer(&mut self, delivery: RawDelivery, origin: Origin) {
         let partition = Partition {
-            topic: message.topic().to_owned(),
-            number: message.partition(),
+            topic: delivery.topic.clone(),
+            number: origin.partition,
         };
         let partitions = &self.client.context().partitions;
-        let tracked = partitions.receive(&partition, message.offset());
+        let tracked = partitions.receive(&partition, origin.offset);
         if tracked.place == Place::Truncated {
             tracing::warn!(
                 topic = partition.topic,
                 partition = partition.number,
-                offset = message.offset(),
+                offset = origin.offset,
                 "the log of a Kafka partition was truncated; the consumer group continues from \
                  the offset shown in this log line"
             );
@@ -273,7 +273,8 @@ impl Poller {
         }
 
         self.records.push(Record {
-            message,
+            delivery,
+            origin,
             segment: tracked.segment,
         });
         // Waiting only serves to avoid a pause.

@@ -14,16 +14,20 @@ mod stalls;
 mod topics;
 mod unacknowledged;
 
-use std::{fmt, sync::Arc, thread, time::Duration};
-
-use rdkafka::{
-    error::KafkaError,
-    message::Message,
-    producer::{FutureProducer, FutureRecord},
+use std::{
+    fmt,
+    sync::{Arc, Mutex},
+    thread,
+    time::Duration,
 };
+
+use rdkafka::{error::KafkaError, producer::FutureProducer};
 use tokio::{runtime::Handle, sync::oneshot};
 
-use self::{buffer::Record, group::Group, log_ends::Silent, member::Member, settings::Settings};
+use self::{
+    group::Group, log_ends::Silent, member::Member, record::Origin, settings::Settings,
+    unacknowledged::Segment,
+};
 use super::{
     delivery::RawDelivery,
     health::Health,
@@ -236,13 +240,13 @@ impl Source for KafkaSource {
     async fn next(&mut self) -> Result<Option<Received<KafkaReceipt>>, SourceError> {
         let clients = self.clients.as_mut().ok_or("not connected to Kafka")?;
         let record = clients.member.next().await?;
-        let delivery = record::to_delivery(&record.message);
         let receipt = KafkaReceipt {
-            record,
+            origin: record.origin,
+            segment: record.segment,
             producer: clients.producer.clone(),
             dead_letter_topic: Arc::clone(&self.dead_letter_topic),
         };
-        Ok(Some(Received::new(delivery, receipt)))
+        Ok(Some(Received::new(record.delivery, receipt)))
     }
 
     async fn close(self) {
@@ -261,7 +265,8 @@ impl Source for KafkaSource {
 ///
 /// An acknowledgement is ignored once the record's partition has been revoked from this consumer.
 pub struct KafkaReceipt {
-    record: Record,
+    origin: Origin,
+    segment: Arc<Mutex<Segment>>,
     producer: FutureProducer,
     dead_letter_topic: Arc<str>,
 }
@@ -269,9 +274,8 @@ pub struct KafkaReceipt {
 impl fmt::Debug for KafkaReceipt {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("KafkaReceipt")
-            .field("topic", &self.record.message.topic())
-            .field("partition", &self.record.message.partition())
-            .field("offset", &self.record.message.offset())
+            .field("partition", &self.origin.partition)
+            .field("offset", &self.origin.offset)
             .finish_non_exhaustive()
     }
 }
@@ -280,22 +284,17 @@ impl Receipt for KafkaReceipt {
     /// Marks the record as finished, without contacting Kafka. A background thread commits its
     /// offset once all earlier records of the partition have been acknowledged too.
     async fn ack(self) -> Result<(), BoxError> {
-        lock(&self.record.segment).acknowledge(self.record.message.offset());
+        lock(&self.segment).acknowledge(self.origin.offset);
         Ok(())
     }
 
     async fn dead_letter(
         &self,
-        _: &RawDelivery,
+        delivery: &RawDelivery,
         extra_headers: &[(&'static str, String)],
     ) -> Result<(), BoxError> {
-        let message = &self.record.message;
-        let copy = FutureRecord::<[u8], [u8]> {
-            key: message.key(),
-            payload: message.payload(),
-            headers: Some(record::dead_letter_headers(message, extra_headers)),
-            ..FutureRecord::to(&self.dead_letter_topic)
-        };
+        let topic = &self.dead_letter_topic;
+        let copy = record::dead_letter(topic, delivery, &self.origin, extra_headers);
         // Fail at once if the producer's queue is full. The consumer retries the dead letter.
         let queue_timeout = Duration::ZERO;
         match self.producer.send(copy, queue_timeout).await {
@@ -305,7 +304,7 @@ impl Receipt for KafkaReceipt {
     }
 
     fn is_revoked(&self) -> bool {
-        lock(&self.record.segment).is_revoked()
+        lock(&self.segment).is_revoked()
     }
 }
 
