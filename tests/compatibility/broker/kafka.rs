@@ -13,6 +13,7 @@ mod other_languages;
 mod outages;
 mod positions;
 mod records;
+mod replaced_logs;
 mod settings;
 
 use std::sync::{
@@ -183,8 +184,18 @@ impl Kafka {
 
     /// Creates a topic, and waits until its leaders answer.
     async fn create_topic(&self, name: &str, partitions: i32, replicas: i32) {
+        let replication = TopicReplication::Fixed(replicas);
+        self.create_topic_with(name, partitions, replication).await;
+    }
+
+    async fn create_topic_with(
+        &self,
+        name: &str,
+        partitions: i32,
+        replication: TopicReplication<'_>,
+    ) {
         let (name, (admin, options)) = (self.topic(name), self.admin());
-        let topic = NewTopic::new(&name, partitions, TopicReplication::Fixed(replicas));
+        let topic = NewTopic::new(&name, partitions, replication);
         // A broker can accept connections before the controller lets it have partitions.
         eventually("a new topic", async || {
             let mut results = admin.create_topics([&topic], &options).await.unwrap();
@@ -202,6 +213,14 @@ impl Kafka {
             ends.elements().iter().try_for_each(|end| end.error()).ok()
         })
         .await;
+    }
+
+    /// Deletes [`QUEUE`], and creates it again.
+    async fn create_again(&self) {
+        let (topic, (admin, options)) = (self.topic(QUEUE), self.admin());
+        let mut results = admin.delete_topics(&[&topic], &options).await.unwrap();
+        results.remove(0).unwrap();
+        self.create_topic(QUEUE, PARTITIONS, 1).await;
     }
 
     /// Replaces the settings of a topic, and waits until the broker has applied them.
@@ -262,6 +281,28 @@ impl Kafka {
     async fn send_all(&self, partition: i32, ids: Range<usize>) {
         for id in ids {
             self.send(partition, id, Some(b"sound")).await;
+        }
+    }
+
+    /// Sends records with this timestamp to partition 0 of [`QUEUE`]. It uses a new producer, which
+    /// remembers nothing about an earlier log.
+    async fn send_stamped(&self, ids: Range<usize>, timestamp_ms: i64) {
+        let mut config = self.direct.clone();
+        let producer: FutureProducer = config.set("enable.idempotence", "true").create().unwrap();
+        let topic = self.topic(QUEUE);
+        let send = |id: usize| {
+            let id = id.to_string();
+            let (key, value) = ("event-id", Some(&id));
+            let record = FutureRecord::to(&topic)
+                .partition(0)
+                .timestamp(timestamp_ms)
+                .key(&id)
+                .payload("sound")
+                .headers(OwnedHeaders::new().insert(Header { key, value }));
+            producer.send_result(record).unwrap()
+        };
+        for confirmation in ids.map(send).collect::<Vec<_>>() {
+            confirmation.await.unwrap().unwrap();
         }
     }
 

@@ -125,6 +125,11 @@ impl Writer {
 }
 
 impl Reader {
+    /// Whether the polling thread has stopped polling.
+    pub(super) fn is_closed(&self) -> bool {
+        self.0.is_closed()
+    }
+
     /// Waits for the next record. Returns `None` once the polling thread has ended.
     pub(super) async fn next(&mut self) -> Option<Record> {
         let buffered = self.0.recv().await?;

@@ -1,7 +1,13 @@
 //! The callbacks of librdkafka's group member: what happens to offsets at a rebalance, and where
 //! its statistics, errors and warnings go.
 
-use std::{mem, sync::Mutex};
+use std::{
+    mem,
+    sync::{
+        Arc, Mutex,
+        atomic::{AtomicBool, Ordering},
+    },
+};
 
 use rdkafka::{
     ClientContext, Statistics, TopicPartitionList,
@@ -11,7 +17,15 @@ use rdkafka::{
     error::{KafkaError, KafkaResult},
 };
 
-use super::{commit_offsets, outages::Outages, settings::Settings, unacknowledged::Partitions};
+use super::{
+    bookmarks::Bookmarks,
+    commit_offsets,
+    log_ends::Inspector,
+    outages::Outages,
+    settings::Settings,
+    starts,
+    unacknowledged::{Partition, Partitions},
+};
 use crate::consumer::{broker::health::Health, lock};
 
 /// The facility of librdkafka's log. Its only warning says that an offset is outside the log, which
@@ -20,23 +34,37 @@ const OFFSET_FACILITY: &str = "OFFSET";
 
 pub(super) type Client = BaseConsumer<Group>;
 
-/// The state that the polling thread shares with librdkafka's callbacks.
+/// The state that the polling thread shares with librdkafka's callbacks and with `log_ends.rs`.
 pub(super) struct Group {
     pub(super) partitions: Partitions,
+    pub(super) bookmarks: Bookmarks,
     pub(super) outages: Outages,
-    settings: Settings,
+    pub(super) inspector: Arc<Inspector>,
+    pub(super) settings: Settings,
+    /// Whether a partition was assigned whose committed offset could not be read.
+    lacks_bookmarks: AtomicBool,
     /// The text of librdkafka's latest error, saved here because `poll` returns only an error code.
     latest_error_text: Mutex<String>,
 }
 
 impl Group {
-    pub(super) fn new(settings: &Settings, health: Health) -> Self {
+    pub(super) fn new(settings: &Settings, inspector: Inspector, health: Health) -> Self {
         Self {
             partitions: Partitions::default(),
+            bookmarks: Bookmarks::default(),
             outages: Outages::new(settings, health),
+            inspector: Arc::new(inspector),
             settings: settings.clone(),
+            lacks_bookmarks: AtomicBool::new(false),
             latest_error_text: Mutex::default(),
         }
+    }
+
+    /// Whether a new client must take over, and start at the committed offsets. A seek would not be
+    /// enough, because librdkafka never fetches from a new topic whose leader epoch is lower.
+    pub(super) fn needs_new_client(&self) -> bool {
+        self.lacks_bookmarks.load(Ordering::Relaxed)
+            || lock(&self.bookmarks).values().any(|each| each.is_rewound)
     }
 
     /// Returns the text of the error that `poll` has just returned.
@@ -71,11 +99,13 @@ impl Group {
             );
         }
         // Store the offsets first, because revoking forgets them.
-        commit_offsets::store_offsets(client, &self.partitions);
-        self.partitions.revoke(|partition| {
+        commit_offsets::store_offsets(client);
+        let is_revoked = |partition: &Partition| {
             let found = revoked.find_partition(&partition.topic, partition.number);
             found.is_some()
-        });
+        };
+        self.partitions.revoke(is_revoked);
+        lock(&self.bookmarks).retain(|partition, _| !is_revoked(partition));
     }
 }
 
@@ -110,16 +140,14 @@ impl ConsumerContext for Group {
     /// Secures the offsets before librdkafka changes the assignment.
     fn pre_rebalance(&self, client: &Client, rebalance: &Rebalance<'_>) {
         match rebalance {
-            Rebalance::Assign(assigned) if self.settings.starts_at_end() => {
-                let fetch_wait = self.settings.fetch_wait();
-                let result = commit_offsets::commit_end_where_missing(client, assigned, fetch_wait);
-                if let Err(error) = result {
+            Rebalance::Assign(assigned) if assigned.count() > 0 => {
+                if let Err(error) = starts::choose(client, assigned) {
                     tracing::warn!(
                         %error,
-                        "could not commit a starting offset for the newly assigned Kafka \
-                         partitions; those without an offset start at their end, and their \
-                         offsets will be committed when their first records arrive"
+                        "could not read the committed offsets of the newly assigned Kafka \
+                         partitions, so the consumer joins its group again"
                     );
+                    self.lacks_bookmarks.store(true, Ordering::Relaxed);
                 }
             }
             Rebalance::Revoke(revoked) => self.revoke_partitions(client, revoked),

@@ -1,4 +1,5 @@
-//! Asks the brokers every few seconds where the assigned partitions end, for `stalls.rs`.
+//! Asks the brokers every few seconds where the assigned partitions end, for `stalls.rs`, and
+//! lets `log_checks.rs` compare the logs with their marks.
 //!
 //! The questions have a thread and a client of their own. On the member's client, each would wait
 //! behind a fetch, and would keep the member from leaving its group until it was answered.
@@ -6,7 +7,7 @@
 use std::{
     collections::HashMap,
     io,
-    sync::{Arc, Weak},
+    sync::Arc,
     thread::{self, JoinHandle},
     time::{Duration, Instant},
 };
@@ -19,10 +20,11 @@ use rdkafka::{
 };
 use tokio::sync::watch;
 
-use super::unacknowledged::Partition;
+use super::{group::Group, log_checks, unacknowledged::Partition};
+use crate::consumer::lock;
 
 const INTERVAL: Duration = Duration::from_secs(3);
-const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
+pub(super) const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// How soon an idle thread notices that it must end.
 const POLL_TIMEOUT: Duration = Duration::from_millis(100);
@@ -46,32 +48,23 @@ impl ConsumerContext for Silent {}
 
 /// The handle of the thread that asks.
 pub(super) struct LogEnds {
-    /// A weak reference, because dropping a Kafka client blocks and must not stall an async task.
-    pub(super) inspector: Weak<Inspector>,
-    assigned: watch::Sender<Vec<Partition>>,
     answer: watch::Receiver<Answer>,
     thread: JoinHandle<()>,
 }
 
 impl LogEnds {
     /// Starts the thread. `topics` are those of the subscription.
-    pub(super) fn start(inspector: Inspector, topics: Vec<String>) -> io::Result<Self> {
-        let inspector = Arc::new(inspector);
-        let (assigned, question) = watch::channel(Vec::new());
+    pub(super) fn start(group: Arc<Group>, topics: Vec<String>) -> io::Result<Self> {
         let (reply, answer) = watch::channel(Ok(HashMap::new()));
         Ok(Self {
-            inspector: Arc::downgrade(&inspector),
-            assigned,
             answer,
             thread: thread::Builder::new()
                 .name("inboxd-log-ends".to_owned())
-                .spawn(move || keep_asking(&inspector, &topics, &question, &reply))?,
+                .spawn(move || keep_asking(&group, &topics, &reply))?,
         })
     }
 
-    /// Sets the partitions for the next question, and returns the answer to the previous one.
-    pub(super) fn follow(&self, assigned: Vec<Partition>) -> Answer {
-        self.assigned.send_replace(assigned);
+    pub(super) fn latest(&self) -> Answer {
         self.answer.borrow().clone()
     }
 
@@ -81,12 +74,8 @@ impl LogEnds {
     }
 }
 
-fn keep_asking(
-    inspector: &Inspector,
-    topics: &[String],
-    question: &watch::Receiver<Vec<Partition>>,
-    reply: &watch::Sender<Answer>,
-) {
+fn keep_asking(group: &Group, topics: &[String], reply: &watch::Sender<Answer>) {
+    let inspector = &group.inspector;
     let mut asked_at = Instant::now();
     let mut was_complete = true;
     while !reply.is_closed() {
@@ -97,8 +86,7 @@ fn keep_asking(
         }
 
         asked_at = Instant::now();
-        let assigned = question.borrow().clone();
-        let answer = if assigned.is_empty() {
+        let answer = if lock(&group.bookmarks).is_empty() {
             // A frozen broker costs the member its partitions, and the outage must stay visible.
             refresh_leaders(inspector, topics).map(|()| HashMap::new())
         } else {
@@ -106,7 +94,7 @@ fn keep_asking(
                 // Without fetches, librdkafka would not look for new leaders for five minutes.
                 let _ = refresh_leaders(inspector, topics);
             }
-            ask(inspector, &assigned, REQUEST_TIMEOUT)
+            log_checks::check(group, &group.bookmarks, REQUEST_TIMEOUT)
         };
         was_complete = matches!(&answer, Ok(ends) if ends.values().all(Result::is_ok));
         let _ = reply.send(answer);
@@ -120,25 +108,40 @@ fn refresh_leaders(inspector: &Inspector, topics: &[String]) -> KafkaResult<()> 
     Ok(())
 }
 
-/// Asks for the ends of these partitions, with one request to each leader. Under the isolation
-/// level `read_committed`, a partition ends where a producer's open transaction begins.
-pub(super) fn ask<C: ConsumerContext>(
-    client: &BaseConsumer<C>,
-    partitions: &[Partition],
+/// Asks for the beginnings or the ends of these partitions. Under the isolation level
+/// `read_committed`, a partition ends where a producer's open transaction begins.
+pub(super) fn ask<'a>(
+    inspector: &Inspector,
+    partitions: impl IntoIterator<Item = &'a Partition>,
+    edge: Offset,
     timeout: Duration,
 ) -> Answer {
+    let questions = partitions.into_iter().map(|partition| (partition, edge));
+    let mut edges = HashMap::new();
+    for (partition, found) in ask_at(inspector, questions, timeout)? {
+        let missing = KafkaError::OffsetFetch(Code::OffsetNotAvailable);
+        edges.insert(partition, found.and_then(|offset| offset.ok_or(missing)));
+    }
+    Ok(edges)
+}
+
+/// Asks for the offset of each partition at a time, if it has one, with one request to each leader.
+pub(super) fn ask_at<'a>(
+    inspector: &Inspector,
+    times: impl Iterator<Item = (&'a Partition, Offset)>,
+    timeout: Duration,
+) -> KafkaResult<Vec<(Partition, KafkaResult<Option<i64>>)>> {
     let mut question = TopicPartitionList::new();
-    for Partition { topic, number } in partitions {
-        question.add_partition_offset(topic, *number, Offset::End)?;
+    for (Partition { topic, number }, time) in times {
+        question.add_partition_offset(topic, *number, time)?;
     }
 
-    let mut ends = HashMap::new();
-    for element in client.offsets_for_times(question, timeout)?.elements() {
-        let end = element.error().and_then(|()| match element.offset() {
-            Offset::Offset(end) => Ok(end),
-            _ => Err(KafkaError::OffsetFetch(Code::OffsetNotAvailable)),
-        });
-        ends.insert(Partition::of(&element), end);
+    let mut offsets = Vec::new();
+    if question.count() > 0 {
+        for element in inspector.offsets_for_times(question, timeout)?.elements() {
+            let offset = element.offset().to_raw().filter(|offset| *offset >= 0);
+            offsets.push((Partition::of(&element), element.error().map(|()| offset)));
+        }
     }
-    Ok(ends)
+    Ok(offsets)
 }

@@ -2,7 +2,7 @@
 //! make the group evict the member and reassign its partitions.
 
 use std::{
-    sync::Weak,
+    sync::{Arc, Weak},
     thread,
     time::{Duration, Instant},
 };
@@ -19,6 +19,7 @@ use super::{
     commit_offsets,
     errors::{self, Consequence},
     group::Client,
+    log_checks,
     log_ends::{Inspector, LogEnds},
     record::{self, Origin},
     unacknowledged::{Partition, Place},
@@ -35,8 +36,12 @@ const MAX_WAIT_FOR_ROOM: Duration = Duration::from_secs(1);
 
 const POLL_TIMEOUT: Duration = Duration::from_millis(100);
 
-/// How long the records before a damaged batch may take. The next start continues with the rest.
+/// How long the received records may take at a damaged batch or before a rewind. The next start
+/// continues with the rest.
 const FINISH_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// A broker that does not answer must not delay the last commit for long.
+const LAST_CHECK_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// How often the offsets to commit are passed to librdkafka.
 const STORE_INTERVAL: Duration = Duration::from_millis(100);
@@ -46,28 +51,26 @@ const MAX_UNREAD_ERRORS: usize = 16;
 
 /// The handle of the polling thread. Dropping it commits the last offsets and leaves the group.
 pub(super) struct Member {
+    /// A weak reference, because dropping a Kafka client blocks and must not stall an async task.
     pub(super) inspector: Weak<Inspector>,
     records: buffer::Reader,
     errors: mpsc::Receiver<SourceError>,
-    ended: oneshot::Receiver<()>,
+    /// The polling thread closes this channel when it ends.
+    ended: oneshot::Sender<()>,
 }
 
 impl Member {
     /// Subscribes to the topics, and starts the polling thread.
-    pub(super) fn join(
-        client: Client,
-        inspector: Inspector,
-        topics: &[String],
-    ) -> Result<Self, BoxError> {
+    pub(super) fn join(client: Client, topics: &[String]) -> Result<Self, BoxError> {
         let names: Vec<&str> = topics.iter().map(String::as_str).collect();
         client.subscribe(&names)?;
 
-        let log_ends = LogEnds::start(inspector, topics.to_vec())?;
+        let log_ends = LogEnds::start(Arc::clone(client.context()), topics.to_vec())?;
         let (writer, reader) = buffer::channel();
         let (error_sender, errors) = mpsc::channel(MAX_UNREAD_ERRORS);
-        let (end_sender, ended) = oneshot::channel();
+        let (ended, running) = oneshot::channel();
         let member = Self {
-            inspector: log_ends.inspector.clone(),
+            inspector: Arc::downgrade(&client.context().inspector),
             records: reader,
             errors,
             ended,
@@ -84,7 +87,7 @@ impl Member {
             .name("inboxd-kafka".to_owned())
             .spawn(move || {
                 poller.run();
-                let _ = end_sender.send(());
+                drop(running);
             })?;
         Ok(member)
     }
@@ -94,7 +97,7 @@ impl Member {
         tokio::select! {
             biased;
             Some(error) = self.errors.recv() => Err(error),
-            record = self.records.next() => Ok(record.ok_or("the Kafka client has failed")?),
+            record = self.records.next() => Ok(record.ok_or("the Kafka client must be replaced")?),
         }
     }
 
@@ -108,12 +111,21 @@ impl Member {
         Ok(())
     }
 
+    /// Whether this member has stopped polling. If so, waits until it has left the group.
+    pub(super) async fn has_left(&mut self) -> bool {
+        let has_stopped = self.records.is_closed();
+        if has_stopped {
+            self.ended.closed().await;
+        }
+        has_stopped
+    }
+
     /// Stops the polling thread, and waits until it has left the group.
-    pub(super) async fn leave(self) {
+    pub(super) async fn leave(mut self) {
         // Closing the buffer stops the thread. Closing `errors` frees it if it waits to send one.
         drop(self.records);
         drop(self.errors);
-        let _ = self.ended.await;
+        self.ended.closed().await;
     }
 }
 
@@ -138,6 +150,11 @@ impl Poller {
             let _ = self.errors.blocking_send(error);
         }
 
+        // The last commit needs a mark that covers the last records.
+        self.store_offsets();
+        let group = self.client.context();
+        let _ = log_checks::check(group, &group.bookmarks, LAST_CHECK_TIMEOUT);
+
         // The order matters. Store the offsets first, because revoking forgets them. Revoke before
         // leaving, so that the consumer drops its records before another member receives them.
         self.store_offsets();
@@ -153,7 +170,7 @@ impl Poller {
         let _ = asking.join();
     }
 
-    /// Receives records until the member is dropped, or until a permanent error.
+    /// Receives records until the member is dropped, must be replaced, or fails permanently.
     fn poll_until_closed(&mut self) -> Result<(), SourceError> {
         let mut stored_at = Instant::now();
         while !self.records.is_closed() {
@@ -168,6 +185,11 @@ impl Poller {
                 self.store_offsets();
                 self.check_for_outages();
                 stored_at = Instant::now();
+                if self.client.context().needs_new_client() {
+                    // The new log may lack these records.
+                    self.finish_received_records();
+                    break;
+                }
             }
             self.apply_backpressure();
         }
@@ -175,7 +197,7 @@ impl Poller {
     }
 
     fn store_offsets(&self) {
-        commit_offsets::store_offsets(&self.client, &self.client.context().partitions);
+        commit_offsets::store_offsets(&self.client);
     }
 
     /// Lets the offsets move past transaction markers and aborted records, which librdkafka reads
@@ -200,10 +222,9 @@ impl Poller {
             && let Ok(assignment) = self.client.assignment()
         {
             let assigned: Vec<_> = assignment.elements().iter().map(Partition::of).collect();
-            let ends = self.log_ends.follow(assigned.clone());
             let has_room = !self.records.take_was_full();
-            outages.check(&statistics, &assigned, ends, has_room);
-            commit_offsets::move_back_where_ahead(&self.client, &statistics, &assigned);
+            outages.check(&statistics, &assigned, self.log_ends.latest(), has_room);
+            commit_offsets::move_back_where_ahead(&self.client, &statistics);
         }
     }
 
@@ -249,27 +270,24 @@ impl Poller {
         }
     }
 
-    /// Tracks a record, and waits briefly for room in the buffer. If the record begins a segment,
-    /// the position is committed.
+    /// Tracks a record, and waits briefly for room in the buffer.
     fn track_and_buffer(&mut self, delivery: RawDelivery, origin: Origin) {
         let partition = Partition {
             topic: delivery.topic.clone(),
             number: origin.partition,
         };
-        let partitions = &self.client.context().partitions;
-        let tracked = partitions.receive(&partition, origin.offset);
-        if tracked.place == Place::Truncated {
-            tracing::warn!(
-                topic = partition.topic,
-                partition = partition.number,
-                offset = origin.offset,
-                "the log of a Kafka partition was truncated; the consumer group continues from \
-                 the offset shown in this log line"
-            );
-        }
-        if tracked.place.begins_segment() {
-            let position = lock(&tracked.segment).position();
-            commit_offsets::commit(&self.client, &partition, position);
+        let group = self.client.context();
+        let tracked = group.partitions.receive(&partition, origin.offset);
+        match tracked.place {
+            Place::Later => {}
+            // The group's offset may be missing or outside the log, and the partition's next owner
+            // could then skip records that are still in progress here.
+            Place::First => {
+                if let Some(bookmark) = lock(&group.bookmarks).get_mut(&partition) {
+                    bookmark.needs_commit = true;
+                }
+            }
+            Place::Truncated => return self.rewind(&partition, origin.offset),
         }
 
         self.records.push(Record {
@@ -280,6 +298,16 @@ impl Poller {
         // Waiting only serves to avoid a pause.
         if !self.is_paused {
             self.records.flush(MAX_WAIT_FOR_ROOM);
+        }
+    }
+
+    /// Follows librdkafka, which has found that a log was truncated at this offset.
+    fn rewind(&self, partition: &Partition, offset: i64) {
+        if let Some(bookmark) = lock(&self.client.context().bookmarks).get_mut(partition) {
+            if !bookmark.is_rewound {
+                tracing::warn!(offset, "the log of {partition} was truncated");
+            }
+            bookmark.rewind(offset);
         }
     }
 

@@ -1,16 +1,20 @@
 //! Consumes from Kafka. An offset is committed only when all earlier messages are processed or
 //! dead-lettered, so a partition's next owner receives every unfinished message again, in order.
 
+mod bookmarks;
 mod buffer;
 mod commit_offsets;
 mod errors;
 mod group;
+mod log_checks;
 mod log_ends;
+mod mark;
 mod member;
 mod outages;
 mod record;
 mod settings;
 mod stalls;
+mod starts;
 mod topics;
 mod unacknowledged;
 
@@ -58,6 +62,10 @@ use crate::consumer::{BoxError, lock};
 /// | `earliest` (the default) | It continues with the oldest record that the log still has. |
 /// | `latest` | It continues at the end, and **skips all records that the log still has**. |
 /// | `error` | It stops with an error instead, as it does for a group that has no offset yet. |
+///
+/// The source also notices if an unclean leader election cuts a log, or if a topic is created
+/// again. It then logs a warning, and reads again from where the log was sound. For this, it uses
+/// the metadata of the group's offsets.
 ///
 /// # Examples
 /// For TLS and SCRAM, enable the feature `kafka-tls` of inboxd. For Kerberos or OIDC, add `rdkafka`
@@ -149,18 +157,23 @@ impl KafkaSource {
     /// Creates the clients, which connect in the background.
     fn create_clients(&self) -> Result<Clients, BoxError> {
         self.check_settings()?;
+        let producer = self.settings.for_producer().create();
+        let producer = producer.map_err(describe_refusal)?;
+        let member = self.join_group()?;
+        Ok(Clients { member, producer })
+    }
+
+    fn join_group(&self) -> Result<Member, BoxError> {
         let settings = &self.settings;
-        let producer = settings.for_producer().create().map_err(describe_refusal)?;
-        let client = settings
-            .for_member()
-            .create_with_context(Group::new(settings, self.health.clone()))
-            .map_err(describe_refusal)?;
         let inspector = settings
             .for_inspector()
             .create_with_context(Silent)
             .map_err(describe_refusal)?;
-        let member = Member::join(client, inspector, &self.topics)?;
-        Ok(Clients { member, producer })
+        let client = settings
+            .for_member()
+            .create_with_context(Group::new(settings, inspector, self.health.clone()))
+            .map_err(describe_refusal)?;
+        Member::join(client, &self.topics)
     }
 
     /// Refuses a compacted topic for dead letters. Only warns if the topic cannot be inspected.
@@ -203,8 +216,17 @@ impl Source for KafkaSource {
     type Receipt = KafkaReceipt;
 
     async fn connect(&mut self, _: Demand) -> Result<(), SourceError> {
-        // An existing member reconnects automatically, and may keep its partitions.
+        let has_left = match &mut self.clients {
+            Some(clients) => clients.member.has_left().await,
+            None => false,
+        };
         let clients = match self.clients.take() {
+            Some(mut clients) if has_left => {
+                clients.member.clear_transient_errors()?;
+                clients.member = self.join_group().map_err(SourceError::Permanent)?;
+                clients
+            }
+            // An existing member reconnects automatically, and may keep its partitions.
             Some(clients) => clients,
             None => self.create_clients().map_err(SourceError::Permanent)?,
         };

@@ -40,7 +40,12 @@ impl Settings {
         config.set("queued.min.messages", "10000");
         config.set("fetch.queue.backoff.ms", "50");
         for (key, value) in settings {
-            config.set(key, value);
+            let key: String = key.into();
+            // librdkafka takes both names for one setting, and would get them in a random order.
+            match key.as_str() {
+                "topic.auto.offset.reset" => config.set("auto.offset.reset", value),
+                _ => config.set(key, value),
+            };
         }
         Self(config)
     }

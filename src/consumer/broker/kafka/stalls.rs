@@ -111,8 +111,8 @@ fn not_fetched(partition: &Partition, position: i64, end: i64) -> String {
          the partition ends at offset {end}. Check the network, whether a quota throttles the \
          consumer, and whether the partition's leader responds. Only if the topic was deleted and \
          created again, stop all consumers of the group and reset its offsets to the earliest, \
-         because a restart alone can then skip records. A reset delivers the whole topic again, \
-         so records that the inbox no longer remembers are processed twice"
+         because a restart alone can skip records that have old timestamps. A reset delivers the \
+         whole topic again, so records that the inbox no longer remembers are processed twice"
     )
 }
 

@@ -44,11 +44,8 @@ impl fmt::Display for Partition {
     }
 }
 
-/// The offsets received from one Kafka partition since it was assigned or its log was truncated.
+/// The offsets received from one Kafka partition since it was assigned.
 pub(super) struct Segment {
-    /// The previous segment, if this one began because Kafka truncated the log at `start`.
-    earlier: Option<Arc<Mutex<Segment>>>,
-    start: i64,
     /// The offsets of the messages that were received but are not acknowledged yet.
     unacknowledged: BTreeSet<i64>,
     /// The offset after the last message or transaction marker that was received.
@@ -59,10 +56,8 @@ pub(super) struct Segment {
 }
 
 impl Segment {
-    fn new(start: i64, earlier: Option<Arc<Mutex<Segment>>>) -> Self {
+    fn new(start: i64) -> Self {
         Self {
-            earlier,
-            start,
             unacknowledged: BTreeSet::new(),
             end: start,
             stored: None,
@@ -70,15 +65,8 @@ impl Segment {
         }
     }
 
-    /// The offset to commit: the first unacknowledged one still in the log, or else `end`.
-    pub(super) fn position(&self) -> i64 {
-        if let Some(earlier) = &self.earlier {
-            let position = lock(earlier).position();
-            // The earlier segment's offsets from `start` on were truncated, so they do not count.
-            if position < self.start {
-                return position;
-            }
-        }
+    /// The offset to commit: the first unacknowledged one, or else `end`.
+    fn position(&self) -> i64 {
         self.unacknowledged.first().copied().unwrap_or(self.end)
     }
 
@@ -94,13 +82,6 @@ impl Segment {
     fn receive(&mut self, offset: i64) {
         self.unacknowledged.insert(offset);
         self.end = offset + 1;
-    }
-
-    fn revoke(&mut self) {
-        self.is_revoked = true;
-        if let Some(earlier) = &self.earlier {
-            lock(earlier).revoke();
-        }
     }
 }
 
@@ -121,22 +102,12 @@ pub(super) enum Place {
     First,
     /// It is higher than all earlier ones.
     Later,
-    /// It is lower than an earlier one, so the log was truncated there.
+    /// It is lower than an earlier one, so the log was truncated there. It is not tracked.
     Truncated,
 }
 
-impl Place {
-    pub(super) fn begins_segment(self) -> bool {
-        match self {
-            Self::First | Self::Truncated => true,
-            Self::Later => false,
-        }
-    }
-}
-
 impl Partitions {
-    /// Tracks an offset as unacknowledged. The first offset of a partition begins a new segment,
-    /// and so does one that shows a truncated log.
+    /// Tracks an offset as unacknowledged. The first offset of a partition begins its segment.
     pub(super) fn receive(&self, partition: &Partition, offset: i64) -> Tracked {
         let mut partitions = lock(&self.0);
         let place = match partitions.get(partition) {
@@ -144,21 +115,23 @@ impl Partitions {
             Some(segment) if offset < lock(segment).end => Place::Truncated,
             Some(_) => Place::Later,
         };
-        if place.begins_segment() {
-            let segment = Segment::new(offset, partitions.remove(partition));
+        if place == Place::First {
+            let segment = Segment::new(offset);
             partitions.insert(partition.clone(), Arc::new(Mutex::new(segment)));
         }
 
         let segment = Arc::clone(&partitions[partition]);
-        lock(&segment).receive(offset);
+        if place != Place::Truncated {
+            lock(&segment).receive(offset);
+        }
         Tracked { segment, place }
     }
 
     /// Notes that the partition has no further message before the offset `next`. If no message has
-    /// been received from it, its first segment begins there.
+    /// been received from it, its segment begins there.
     pub(super) fn advance(&self, partition: Partition, next: i64) {
         let mut partitions = lock(&self.0);
-        let first_segment = || Arc::new(Mutex::new(Segment::new(next, None)));
+        let first_segment = || Arc::new(Mutex::new(Segment::new(next)));
         let mut segment = lock(partitions.entry(partition).or_insert_with(first_segment));
         segment.end = segment.end.max(next);
     }
@@ -181,14 +154,14 @@ impl Partitions {
 
     /// Returns each partition whose position has changed since the last call, with that position.
     /// The positions are marked as stored, so the caller must pass them to librdkafka.
-    pub(super) fn take_changed_positions(&self) -> Vec<(Partition, i64)> {
-        let mut changed = Vec::new();
+    pub(super) fn take_changed_positions(&self) -> HashMap<Partition, i64> {
+        let mut changed = HashMap::new();
         for (partition, segment) in lock(&self.0).iter() {
             let mut segment = lock(segment);
             let position = segment.position();
             if segment.stored != Some(position) {
                 segment.stored = Some(position);
-                changed.push((partition.clone(), position));
+                changed.insert(partition.clone(), position);
             }
         }
         changed
@@ -203,7 +176,7 @@ impl Partitions {
     pub(super) fn revoke(&self, is_revoked: impl Fn(&Partition) -> bool) {
         let mut partitions = lock(&self.0);
         for (_, segment) in partitions.extract_if(|partition, _| is_revoked(partition)) {
-            lock(&segment).revoke();
+            lock(&segment).is_revoked = true;
         }
     }
 }
@@ -222,7 +195,7 @@ mod tests {
     /// The offsets that would be passed to librdkafka now.
     fn changes(partitions: &Partitions) -> Vec<i64> {
         let changed = partitions.take_changed_positions();
-        changed.into_iter().map(|(_, offset)| offset).collect()
+        changed.into_values().collect()
     }
 
     #[test]
@@ -260,17 +233,11 @@ mod tests {
     }
 
     #[test]
-    fn a_log_that_was_truncated_is_followed_from_there() {
+    fn a_truncated_log_is_noticed_and_does_not_move_the_position() {
         let partitions = Partitions::default();
-        let old = partitions.receive(&orders(), 5);
-        assert_eq!(old.place, Place::First);
+        assert_eq!(partitions.receive(&orders(), 5).place, Place::First);
         assert_eq!(partitions.receive(&orders(), 100).place, Place::Later);
-        let new = partitions.receive(&orders(), 7);
-        assert_eq!(new.place, Place::Truncated);
-
-        lock(&new.segment).acknowledge(7);
+        assert_eq!(partitions.receive(&orders(), 7).place, Place::Truncated);
         assert_eq!(changes(&partitions), [5], "5 is not acknowledged");
-        lock(&old.segment).acknowledge(5);
-        assert_eq!(changes(&partitions), [8]);
     }
 }

@@ -3,7 +3,10 @@
 use rdkafka::types::{RDKafkaApiKey as Request, RDKafkaRespErr as Answer};
 use tokio::sync::Barrier;
 
-use super::*;
+use super::{
+    replaced_logs::{commit_with, in_minutes, marked, member_at_25},
+    *,
+};
 
 /// More answers than a test can use up.
 const MANY: usize = 10_000;
@@ -62,39 +65,73 @@ async fn a_frozen_broker_is_reported_until_it_answers_again() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_topic_that_was_created_again_is_reported_with_a_remedy_that_loses_nothing() {
+async fn a_new_topic_with_a_lower_leader_epoch_is_read_or_reported_with_a_remedy() {
     let mut node = Node::single("");
-    let (mut broker, database) = (start_at(node.port).await, prepared().await);
-    broker.config.set("session.timeout.ms", "120000");
+    let (mut recent, mut old) = (start_at(node.port).await, start_at(node.port).await);
     // A restart raises the leader epoch, which the new topic then does not reach.
     node.stop();
     node.start();
-    broker.producer = broker.direct.create().unwrap();
-    broker.send_all(0, 0..25).await;
 
-    let first = consumer(&database.pool);
-    let health = first.health();
-    let script = async {
-        broker.committed(0, 25).await;
-        let (admin, options) = broker.admin();
-        let topic = broker.topic(QUEUE);
-        admin.delete_topics(&[&topic], &options).await.unwrap();
-        broker.create_topic(QUEUE, PARTITIONS, 1).await;
-        let producer = broker.direct.create().unwrap();
-        for id in 25..60 {
-            broker.send_with(&producer, 0, id, Some(b"sound")).await;
-        }
-        paused(&health, "reset its offsets to the earliest").await;
+    let replace_topic = async |broker: &mut Kafka, database: &Database, minutes| {
+        let member = member_at_25(broker, database).await;
+        member.signal("STOP");
+        broker.create_again().await;
+        broker.send_stamped(25..60, in_minutes(minutes)).await;
+        member.signal("CONT");
+        member
     };
-    let source = broker.source().await;
-    first.run(source, script, work).await.unwrap();
+    let is_read = async {
+        let database = prepared().await;
+        let member = replace_topic(&mut recent, &database, 0).await;
+        worked(&database, 60).await;
+        member.reports("Working").await;
+        assert_worked_once_in_order(&database, 60).await;
+    };
+    // Older records that already fill the old offsets do not contradict the mark.
+    let is_reported = async {
+        let database = prepared().await;
+        let member = replace_topic(&mut old, &database, -120).await;
+        member.reports("reset its offsets to the earliest").await;
+        member.terminate().await;
 
-    broker.reset_offsets("", "--to-earliest").await;
-    consumer(&database.pool)
-        .run(broker.source().await, worked(&database, 60), work)
-        .await
-        .unwrap();
-    assert_worked_once_in_order(&database, 60).await;
+        old.reset_offsets("", "--to-earliest").await;
+        consumer(&database.pool)
+            .run(old.source().await, worked(&database, 60), work)
+            .await
+            .unwrap();
+        assert_worked_once_in_order(&database, 60).await;
+    };
+    tokio::join!(is_read, is_reported);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_check_of_the_log_that_fails_is_reported_and_holds_up_no_record() {
+    let (broker, cluster) = start_mock();
+    broker.commit(&[(0, 0), (1, 0), (2, 0)]).await;
+    let refusal = Answer::RD_KAFKA_RESP_ERR_UNKNOWN;
+    cluster.request_errors(Request::ListOffsets, &[refusal; MANY]);
+    while_consuming(&broker, async |_, health| {
+        paused(health, "does not answer").await;
+        cluster.clear_request_errors(Request::ListOffsets);
+        working(health).await;
+        marked(&broker, 1, 1).await;
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_mark_still_counts_if_the_first_attempt_to_read_or_to_check_it_fails() {
+    for request in [Request::OffsetFetch, Request::ListOffsets] {
+        let ((broker, cluster), database) = (start_mock(), prepared().await);
+        broker.send_all(0, 0..20).await;
+        commit_with(&broker, 10, "inboxd:1 1700000000000 30 0").await;
+        cluster.request_errors(request, &[Answer::RD_KAFKA_RESP_ERR_UNKNOWN]);
+
+        consumer(&database.pool)
+            .run(broker.source().await, worked(&database, 20), work)
+            .await
+            .unwrap();
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]

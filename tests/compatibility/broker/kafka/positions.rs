@@ -4,7 +4,7 @@ use sqlx::Executor;
 
 use super::*;
 
-/// Nothing is committed in the background while a test runs.
+/// librdkafka's background commit does not happen while a test runs.
 async fn start_at_latest() -> Kafka {
     let mut broker = start().await;
     broker.config.set("auto.offset.reset", "latest");
@@ -91,6 +91,29 @@ async fn a_position_that_has_left_the_log_causes_a_warning_that_says_what_is_ski
         warned(&[consequence, &partition, "at offset 2 "]).await;
         source.close().await;
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_group_without_an_offset_is_warned_if_records_have_been_deleted() {
+    let broker = start().await;
+    broker.send_all(0, 0..31).await;
+    broker.delete_records(0, 30).await;
+
+    assert_eq!(replaced_logs::first_offset(&broker).await, Some(30));
+    let warning = ["has no offset", "has already deleted", &broker.prefix];
+    assert_eq!(count_warnings(&warning), 1);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_reset_policy_can_have_the_prefix_of_a_topic_setting() {
+    let mut broker = start().await;
+    broker.config.set("topic.auto.offset.reset", "latest");
+    broker.send_all(0, 0..5).await;
+
+    let source = connected(broker.source().await).await;
+    broker.committed(0, 5).await;
+    source.close().await;
+    assert_eq!(count_warnings(&["starts at its end", &broker.prefix]), 3);
 }
 
 #[tokio::test]

@@ -1,0 +1,197 @@
+//! Logs that were cut or replaced, and sound logs that must not be taken for such.
+
+use chrono::{TimeDelta, Utc};
+
+use super::*;
+
+/// A part of the warning that a log is read again.
+pub(super) const REWIND: &str = "was cut or replaced";
+
+pub(super) fn in_minutes(minutes: i64) -> i64 {
+    (Utc::now() + TimeDelta::minutes(minutes)).timestamp_millis()
+}
+
+/// Starts a member that has processed 25 records, and keeps its partitions while it is frozen.
+pub(super) async fn member_at_25(broker: &mut Kafka, database: &Database) -> Child {
+    broker.config.set("session.timeout.ms", "120000");
+    broker.send_stamped(0..25, in_minutes(-1)).await;
+    let member = Child::member(broker, database);
+    broker.committed(0, 25).await;
+    member
+}
+
+/// The offset of the first record that a new member receives.
+pub(super) async fn first_offset(broker: &Kafka) -> Option<i64> {
+    let mut source = connected(broker.source().await).await;
+    let delivery = dead_letter(&mut source).await;
+    source.close().await;
+    delivery.kafka_offset()
+}
+
+/// Commits an offset in partition 0 together with this metadata.
+pub(super) async fn commit_with(broker: &Kafka, offset: i64, metadata: &str) {
+    let list = broker.offsets(&[(0, offset)]);
+    list.elements()[0].set_metadata(metadata);
+    eventually("a commit", async || {
+        let list = list.clone();
+        let commit = broker.ask(move |client| client.commit(&list, CommitMode::Sync));
+        commit.await.ok()
+    })
+    .await;
+}
+
+/// Waits until the group has committed a mark with this offset and position in partition 0.
+pub(super) async fn marked(broker: &Kafka, offset: i64, position: i64) {
+    let ending = format!(" {offset} {position}");
+    eventually(&format!("a mark that ends with{ending}"), async || {
+        let list = broker.offsets(&[(0, 0)]);
+        let commits = broker.ask(|client| client.committed_offsets(list, PATIENCE));
+        let metadata = commits.await.ok()?.elements()[0].metadata().to_owned();
+        metadata.ends_with(&ending).then_some(())
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_topic_that_is_created_again_and_filled_unseen_is_read_from_its_start() {
+    let check = async |protocol, reset| {
+        let (mut broker, database) = (start().await, prepared().await);
+        broker.config.set("auto.offset.reset", reset);
+        broker.use_protocol(protocol);
+        broker.commit(&[(0, 0)]).await;
+        let member = member_at_25(&mut broker, &database).await;
+
+        member.signal("STOP");
+        broker.create_again().await;
+        broker.send_stamped(25..85, in_minutes(0)).await;
+        member.signal("CONT");
+
+        worked(&database, 85).await;
+        marked(&broker, 60, 60).await;
+        member.reports("Working").await;
+        assert_eq!(member.output().matches(REWIND).count(), 1);
+    };
+    tokio::join!(
+        check("range", "earliest"),
+        check("cooperative-sticky", "latest")
+    );
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_last_commit_before_a_stop_skips_nothing_of_a_topic_that_was_created_again() {
+    let (mut broker, database) = (start().await, prepared().await);
+    let member = member_at_25(&mut broker, &database).await;
+    member.signal("STOP");
+    broker.create_again().await;
+    member.signal("CONT");
+    member.terminate().await;
+
+    broker.send_stamped(25..85, in_minutes(0)).await;
+    assert_eq!(first_offset(&broker).await, Some(0));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_shorter_new_topic_with_older_timestamps_is_not_taken_for_a_cut() {
+    let (mut broker, database) = (start().await, prepared().await);
+    let member = member_at_25(&mut broker, &database).await;
+    member.signal("STOP");
+    broker.create_again().await;
+    broker.send_stamped(25..35, in_minutes(-120)).await;
+    member.signal("CONT");
+
+    worked(&database, 35).await;
+    marked(&broker, 10, 10).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_member_that_stops_commits_a_mark_that_covers_its_last_record() {
+    let broker = start().await;
+    let mut source = connected(broker.source().await).await;
+    for id in 0..2 {
+        broker.send_stamped(id..id + 1, in_minutes(-1)).await;
+        receive(&mut source, PATIENCE).await.unwrap();
+    }
+    source.close().await;
+    marked(&broker, 2, 2).await;
+}
+
+/// Later versions must still understand the marks of format 1, so do not change those here.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_committed_mark_moves_the_start_only_backwards_and_other_metadata_is_ignored() {
+    let check = async |(committed, metadata, expected)| {
+        let broker = start().await;
+        // The records are from 2023.
+        broker.configure(QUEUE, &[("retention.ms", "-1")]).await;
+        broker.send_stamped(0..20, 1_699_999_999_000).await;
+        broker.send_stamped(20..40, 1_700_000_001_000).await;
+        commit_with(&broker, committed, metadata).await;
+        assert_eq!(first_offset(&broker).await, Some(expected), "{metadata}");
+        assert_eq!(count_warnings(&["outside the log", &broker.prefix]), 0);
+    };
+    let cases = [
+        (30, "inboxd:1 1700000000000 20 10", 30), // sound
+        (30, "inboxd:1 1700000000000 30 30", 20), // cut, and filled again
+        (50, "inboxd:1 1700000000000 50 50", 20), // cut, and still shorter
+        (30, "inboxd:1 1700000000000 30 10", 10), // cut during a backlog
+        (5, "inboxd:1 1700000000000 30 30", 5),   // moved back by a tool that keeps the metadata
+        (30, "inboxd:1 1800000000000 50 50", 0),  // replaced by much older records
+        (30, "inboxd:2 1700000000000 30 30", 30),
+        (30, "inboxd:1 1700000000000 30 30 30", 30),
+        (30, "inboxd:1 1700000000000 30 -1", 30),
+        (30, "AgAAAYvP5WgA", 30),
+    ];
+    futures_util::future::join_all(cases.map(check)).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn old_and_future_timestamps_deleted_records_and_a_reset_cause_no_rewind() {
+    let (broker, database) = (start().await, prepared().await);
+    let member = Child::member(&broker, &database);
+    // The mark stays at the first record from the future until that record is deleted.
+    for (first, minutes, mark) in [(0, -1, 10), (10, -600, 20), (20, 50, 20), (30, -1, 20)] {
+        let end = first + 10;
+        broker.send_stamped(first..end, in_minutes(minutes)).await;
+        marked(&broker, mark, end as i64).await;
+    }
+    broker.delete_records(0, 32).await;
+    marked(&broker, 40, 40).await;
+    assert!(!member.output().contains(REWIND));
+    member.terminate().await;
+
+    broker.send_stamped(40..50, in_minutes(0)).await;
+    for offset in [45, 35] {
+        broker.commit(&[(0, offset)]).await;
+        assert_eq!(first_offset(&broker).await, Some(offset));
+    }
+    assert_eq!(count_warnings(&[REWIND, &broker.prefix]), 0);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_compaction_of_marked_records_causes_no_rewind() {
+    let (broker, database) = (start().await, prepared().await);
+    let member = Child::member(&broker, &database);
+    // Ten keys occur ten times each.
+    for _ in 0..10 {
+        broker.send_all(0, 0..10).await;
+    }
+    marked(&broker, 100, 100).await;
+    let log = node::log_file(&SHARED.folder, &broker.topic(QUEUE), 0);
+    let size = || std::fs::metadata(&log).map_or(u64::MAX, |file| file.len());
+    let (full_size, mut end) = (size(), 100);
+
+    let compact_at_once = [
+        ("cleanup.policy", "compact"),
+        ("segment.ms", "10"),
+        ("min.cleanable.dirty.ratio", "0.0"),
+    ];
+    broker.configure(QUEUE, &compact_at_once).await;
+    eventually("the compaction", async || {
+        broker.send_all(0, 0..1).await;
+        end += 1;
+        (size() < full_size / 2).then_some(())
+    })
+    .await;
+    broker.send_all(0, 0..1).await;
+    marked(&broker, end + 1, end + 1).await;
+    assert!(!member.output().contains(REWIND));
+}
