@@ -3,7 +3,6 @@
 
 use std::{collections::HashMap, time::Duration};
 
-use chrono::Utc;
 use rdkafka::{Offset, error::KafkaResult};
 
 use super::{
@@ -12,7 +11,7 @@ use super::{
     log_ends::{self, Answer},
     unacknowledged::Partition,
 };
-use crate::consumer::lock;
+use crate::{clock, consumer::lock};
 
 /// A log that has no record this close before its mark's time may be a new topic with old
 /// timestamps, so none of its records counts as processed.
@@ -35,7 +34,7 @@ pub(super) fn check(group: &Group, bookmarks: &Bookmarks, timeout: Duration) -> 
         ends: &ends,
         timeout,
     };
-    let now_ms = Utc::now().timestamp_millis();
+    let now_ms = clock::now().timestamp_millis();
     let present = logs.first_offsets(|_| now_ms)?;
     let marked = logs.first_offsets(|partition| before[partition].mark.time_ms)?;
     let cuts = find_cuts(&logs, &before, &marked)?;

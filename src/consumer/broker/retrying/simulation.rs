@@ -175,7 +175,7 @@ impl Simulation {
             self.queue.push(Arrival {
                 received: Received::new(RawDelivery::new("orders", ""), Index(index)),
                 id: Some(id.clone()),
-                ordering_key: key.map(|key| key.to_string().into()),
+                ordering_key: key.map(|key| key.to_string().as_bytes().into()),
                 has_place_in_order: true,
                 message: Ok(Message::new(id, "orders")),
             });
