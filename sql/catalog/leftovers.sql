@@ -5,7 +5,8 @@
 --
 --   set inboxd."table" = 'public.inbox';
 with former as materialized (
-  select min(oid) as oid, pronamespace as our_schema, proowner as our_role, prefix
+  select min(oid) as oid, pronamespace as our_schema, proowner as our_role, prefix,
+    bool_or(proname = prefix || '_guard') as has_guard
   from pg_proc
   cross join substring(proname from '^(.+)_(?:guard|check_ctid)$') as prefix
   cross join current_setting('inboxd.table', true) as inbox
@@ -30,7 +31,7 @@ candidate as (
   select former.oid as former, our_role, 'pg_class' as catalog, pg_class.oid,
     case when relispartition then 1 else 2 end as position
   from former join pg_class on relnamespace = our_schema and relowner = our_role
-  where starts_with(relname, prefix) and case relkind
+  where has_guard and starts_with(relname, prefix) and case relkind
     when 'S' then relname = prefix || '_latest'
     -- A partition with messages has the marker too, so the columns must be ours.
     else substr(relname, length(prefix) + 1) ~ '^_filter(_[0-9]+)?$'
@@ -41,7 +42,7 @@ candidate as (
   from former join pg_proc on pronamespace = our_schema and proowner = our_role
   cross join substr(proname, length(prefix) + 1) as suffix
   where pronargs = 0 and starts_with(proname, prefix) and (
-    suffix in ('_guard', '_day', '_keep_key')
+    has_guard and suffix in ('_guard', '_day', '_keep_key')
     or suffix in ('_note_change', '_check_ctid', '_save_row')
       and former.oid in (select oid from abandoned)
   )

@@ -9,31 +9,26 @@ use std::mem;
 
 use rdkafka::{
     Offset, Statistics, TopicPartitionList,
-    consumer::{CommitMode, Consumer},
+    consumer::{BaseConsumer, CommitMode, Consumer, ConsumerContext},
     error::KafkaResult,
 };
 
-use super::{bookmarks::Bookmark, group::Client, unacknowledged::Partition};
+use super::{
+    bookmarks::{Bookmark, Bookmarks},
+    unacknowledged::{Partition, Partitions},
+};
 use crate::consumer::lock;
 
-/// Passes the bookmarks that have changed since the last call to librdkafka. A failure is only
-/// logged, because it can only cause redeliveries.
-pub(super) fn store_offsets(client: &Client) {
-    if let Err(error) = try_to_store_offsets(client) {
-        tracing::warn!(
-            %error,
-            "could not store Kafka offsets for the next commit, so records that were already \
-             processed may be delivered again"
-        );
-    }
-}
-
-fn try_to_store_offsets(client: &Client) -> KafkaResult<()> {
-    let group = client.context();
-    let positions = group.partitions.take_changed_positions();
+/// Passes the bookmarks that have changed since the last call to librdkafka.
+pub(super) fn store_offsets<C: ConsumerContext>(
+    client: &BaseConsumer<C>,
+    partitions: &Partitions,
+    bookmarks: &Bookmarks,
+) -> KafkaResult<()> {
+    let positions = partitions.take_changed_positions();
     let mut changed = TopicPartitionList::new();
     let mut needs_commit = false;
-    for (partition, bookmark) in lock(&group.bookmarks).iter_mut() {
+    for (partition, bookmark) in lock(bookmarks).iter_mut() {
         let position = positions.get(partition);
         if let Some(position) = position {
             bookmark.move_to(*position);
@@ -67,8 +62,8 @@ fn add(
 }
 
 /// Asks for another commit wherever the group's position is still ahead of this member's.
-pub(super) fn move_back_where_ahead(client: &Client, statistics: &Statistics) {
-    for (partition, bookmark) in lock(&client.context().bookmarks).iter_mut() {
+pub(super) fn move_back_where_ahead(bookmarks: &Bookmarks, statistics: &Statistics) {
+    for (partition, bookmark) in lock(bookmarks).iter_mut() {
         if let Some(facts) = partition.facts(statistics) {
             bookmark.needs_commit |= (0..facts.committed_offset).contains(&facts.stored_offset);
         }

@@ -7,6 +7,7 @@ use std::{
         Arc, Mutex,
         atomic::{AtomicBool, Ordering},
     },
+    time::Duration,
 };
 
 use rdkafka::{
@@ -19,8 +20,8 @@ use rdkafka::{
 
 use super::{
     bookmarks::Bookmarks,
-    commit_offsets,
-    log_ends::Inspector,
+    commit_offsets, log_checks,
+    log_ends::{Answer, Inspector},
     outages::Outages,
     settings::Settings,
     starts,
@@ -34,13 +35,13 @@ const OFFSET_FACILITY: &str = "OFFSET";
 
 pub(super) type Client = BaseConsumer<Group>;
 
-/// The state that the polling thread shares with librdkafka's callbacks and with `log_ends.rs`.
+/// The state that the polling thread shares with librdkafka's callbacks and with `log_watch.rs`.
 pub(super) struct Group {
     pub(super) partitions: Partitions,
     pub(super) bookmarks: Bookmarks,
     pub(super) outages: Outages,
     pub(super) inspector: Arc<Inspector>,
-    pub(super) settings: Settings,
+    settings: Settings,
     /// Whether a partition was assigned whose committed offset could not be read.
     lacks_bookmarks: AtomicBool,
     /// The text of librdkafka's latest error, saved here because `poll` returns only an error code.
@@ -65,6 +66,37 @@ impl Group {
     pub(super) fn needs_new_client(&self) -> bool {
         self.lacks_bookmarks.load(Ordering::Relaxed)
             || lock(&self.bookmarks).values().any(|each| each.is_rewound)
+    }
+
+    /// Compares the logs of the assigned partitions with their marks, and returns their ends.
+    pub(super) fn check_logs(&self, timeout: Duration) -> Answer {
+        log_checks::check(&self.inspector, &self.settings, &self.bookmarks, timeout)
+    }
+
+    /// A failure is only logged, because it can only cause redeliveries.
+    pub(super) fn store_offsets(&self, client: &Client) {
+        let result = commit_offsets::store_offsets(client, &self.partitions, &self.bookmarks);
+        if let Err(error) = result {
+            tracing::warn!(
+                %error,
+                "could not store Kafka offsets for the next commit, so records that were already \
+                 processed may be delivered again"
+            );
+        }
+    }
+
+    fn assign_partitions(&self, client: &Client, assigned: &TopicPartitionList) {
+        match starts::choose(client, &self.inspector, &self.settings, assigned) {
+            Ok(bookmarks) => lock(&self.bookmarks).extend(bookmarks),
+            Err(error) => {
+                tracing::warn!(
+                    %error,
+                    "could not read the committed offsets of the newly assigned Kafka partitions, \
+                     so the consumer joins its group again"
+                );
+                self.lacks_bookmarks.store(true, Ordering::Relaxed);
+            }
+        }
     }
 
     /// Returns the text of the error that `poll` has just returned.
@@ -99,7 +131,7 @@ impl Group {
             );
         }
         // Store the offsets first, because revoking forgets them.
-        commit_offsets::store_offsets(client);
+        self.store_offsets(client);
         let is_revoked = |partition: &Partition| {
             let found = revoked.find_partition(&partition.topic, partition.number);
             found.is_some()
@@ -141,14 +173,7 @@ impl ConsumerContext for Group {
     fn pre_rebalance(&self, client: &Client, rebalance: &Rebalance<'_>) {
         match rebalance {
             Rebalance::Assign(assigned) if assigned.count() > 0 => {
-                if let Err(error) = starts::choose(client, assigned) {
-                    tracing::warn!(
-                        %error,
-                        "could not read the committed offsets of the newly assigned Kafka \
-                         partitions, so the consumer joins its group again"
-                    );
-                    self.lacks_bookmarks.store(true, Ordering::Relaxed);
-                }
+                self.assign_partitions(client, assigned);
             }
             Rebalance::Revoke(revoked) => self.revoke_partitions(client, revoked),
             Rebalance::Assign(_) | Rebalance::Error(_) => {}

@@ -7,8 +7,8 @@ use rdkafka::{Offset, error::KafkaResult};
 
 use super::{
     bookmarks::{Bookmark, Bookmarks},
-    group::Group,
-    log_ends::{self, Answer},
+    log_ends::{self, Answer, Inspector},
+    settings::Settings,
     unacknowledged::Partition,
 };
 use crate::{clock, consumer::lock};
@@ -25,19 +25,24 @@ type Offsets = HashMap<Partition, i64>;
 /// 2. Otherwise the bookmark is rewound to the cut, or to the mark's position if that is lower. It
 ///    gets a mark of the new log, so that one cut causes only one rewind.
 /// 3. If a log has no leader or a request fails, the mark stays for the next check.
-pub(super) fn check(group: &Group, bookmarks: &Bookmarks, timeout: Duration) -> Answer {
+pub(super) fn check(
+    inspector: &Inspector,
+    settings: &Settings,
+    bookmarks: &Bookmarks,
+    timeout: Duration,
+) -> Answer {
     // The order matters. Positions and new marks count only if the old marks still hold afterwards.
     let before = lock(bookmarks).clone();
-    let ends = log_ends::ask(&group.inspector, before.keys(), Offset::End, timeout)?;
+    let ends = log_ends::ask(inspector, before.keys(), Offset::End, timeout)?;
     let logs = Logs {
-        group,
+        inspector,
         ends: &ends,
         timeout,
     };
     let now_ms = clock::now().timestamp_millis();
     let present = logs.first_offsets(|_| now_ms)?;
     let marked = logs.first_offsets(|partition| before[partition].mark.time_ms)?;
-    let cuts = find_cuts(&logs, &before, &marked)?;
+    let cuts = find_cuts(&logs, settings, &before, &marked)?;
 
     for (partition, bookmark) in lock(bookmarks).iter_mut() {
         let (Some(old), Some(&offset)) = (before.get(partition), present.get(partition)) else {
@@ -73,6 +78,7 @@ pub(super) fn check(group: &Group, bookmarks: &Bookmarks, timeout: Duration) -> 
 /// has the first offsets at the times of the marks.
 fn find_cuts(
     logs: &Logs<'_>,
+    settings: &Settings,
     bookmarks: &HashMap<Partition, Bookmark>,
     marked: &Offsets,
 ) -> KafkaResult<Offsets> {
@@ -82,17 +88,12 @@ fn find_cuts(
         return Ok(cuts);
     }
 
-    let oldest = log_ends::ask(
-        &logs.group.inspector,
-        cuts.keys(),
-        Offset::Beginning,
-        logs.timeout,
-    )?;
+    let oldest = log_ends::ask(logs.inspector, cuts.keys(), Offset::Beginning, logs.timeout)?;
     let recent = logs.first_offsets(|each| bookmarks[each].mark.time_ms - LONGEST_CUT_MS)?;
     for (partition, cut) in &mut cuts {
         let is_same_log = recent[partition] < *cut;
         // A group that starts at the end has never wanted the oldest records.
-        let processed = if is_same_log || logs.group.settings.starts_at_end() {
+        let processed = if is_same_log || settings.starts_at_end() {
             bookmarks[partition].mark.position.min(*cut)
         } else {
             0
@@ -104,7 +105,7 @@ fn find_cuts(
 
 /// The logs of one check.
 struct Logs<'a> {
-    group: &'a Group,
+    inspector: &'a Inspector,
     ends: &'a HashMap<Partition, KafkaResult<i64>>,
     timeout: Duration,
 }
@@ -122,8 +123,7 @@ impl Logs<'_> {
 
         let question = |partition| (partition, Offset::Offset(time_ms(partition).max(0)));
         let questions = offsets.keys().map(question);
-        for (partition, found) in log_ends::ask_at(&self.group.inspector, questions, self.timeout)?
-        {
+        for (partition, found) in log_ends::ask_at(self.inspector, questions, self.timeout)? {
             if let Some(offset) = found? {
                 offsets.insert(partition, offset);
             }

@@ -19,8 +19,8 @@ use super::{
     commit_offsets,
     errors::{self, Consequence},
     group::Client,
-    log_checks,
-    log_ends::{Inspector, LogEnds},
+    log_ends::Inspector,
+    log_watch::LogWatch,
     record::{self, Origin},
     unacknowledged::{Partition, Place},
 };
@@ -65,7 +65,7 @@ impl Member {
         let names: Vec<&str> = topics.iter().map(String::as_str).collect();
         client.subscribe(&names)?;
 
-        let log_ends = LogEnds::start(Arc::clone(client.context()), topics.to_vec())?;
+        let log_watch = LogWatch::start(Arc::clone(client.context()), topics.to_vec())?;
         let (writer, reader) = buffer::channel();
         let (error_sender, errors) = mpsc::channel(MAX_UNREAD_ERRORS);
         let (ended, running) = oneshot::channel();
@@ -77,7 +77,7 @@ impl Member {
         };
         let poller = Poller {
             client,
-            log_ends,
+            log_watch,
             records: writer,
             errors: error_sender,
             is_paused: false,
@@ -132,7 +132,7 @@ impl Member {
 /// The polling thread.
 struct Poller {
     client: Client,
-    log_ends: LogEnds,
+    log_watch: LogWatch,
     records: buffer::Writer,
     errors: mpsc::Sender<SourceError>,
     is_paused: bool,
@@ -152,8 +152,7 @@ impl Poller {
 
         // The last commit needs a mark that covers the last records.
         self.store_offsets();
-        let group = self.client.context();
-        let _ = log_checks::check(group, &group.bookmarks, LAST_CHECK_TIMEOUT);
+        let _ = self.client.context().check_logs(LAST_CHECK_TIMEOUT);
 
         // The order matters. Store the offsets first, because revoking forgets them. Revoke before
         // leaving, so that the consumer drops its records before another member receives them.
@@ -164,7 +163,7 @@ impl Poller {
 
         // Dropping the client commits the last offsets and leaves the group. Unsubscribing first
         // would make a member with `cooperative-sticky` stay in the group until its session ends.
-        let asking = self.log_ends.stop();
+        let asking = self.log_watch.stop();
         drop(self.client);
         // If the process exits while librdkafka still uses OpenSSL, it can crash.
         let _ = asking.join();
@@ -197,7 +196,7 @@ impl Poller {
     }
 
     fn store_offsets(&self) {
-        commit_offsets::store_offsets(&self.client);
+        self.client.context().store_offsets(&self.client);
     }
 
     /// Lets the offsets move past transaction markers and aborted records, which librdkafka reads
@@ -223,8 +222,8 @@ impl Poller {
         {
             let assigned: Vec<_> = assignment.elements().iter().map(Partition::of).collect();
             let has_room = !self.records.take_was_full();
-            outages.check(&statistics, &assigned, self.log_ends.latest(), has_room);
-            commit_offsets::move_back_where_ahead(&self.client, &statistics);
+            outages.check(&statistics, &assigned, self.log_watch.latest(), has_room);
+            commit_offsets::move_back_where_ahead(&self.client.context().bookmarks, &statistics);
         }
     }
 

@@ -8,6 +8,7 @@ mod errors;
 mod group;
 mod log_checks;
 mod log_ends;
+mod log_watch;
 mod mark;
 mod member;
 mod outages;

@@ -4,26 +4,34 @@
 //! 2. Without such an offset, where `auto.offset.reset` says. The end is committed at once, or the
 //!    next owner would start at a later end, and skip the records in between.
 
-use std::{collections::HashMap, sync::Mutex, time::Duration};
+use std::{collections::HashMap, mem, sync::Mutex, time::Duration};
 
-use rdkafka::{Offset, TopicPartitionList, consumer::Consumer, error::KafkaResult};
+use rdkafka::{
+    Offset, TopicPartitionList,
+    consumer::{BaseConsumer, Consumer, ConsumerContext},
+    error::KafkaResult,
+};
 
 use super::{
     bookmarks::Bookmark,
-    group::{Client, Group},
     log_checks,
-    log_ends::{self, REQUEST_TIMEOUT},
+    log_ends::{self, Inspector, REQUEST_TIMEOUT},
     mark::Mark,
+    settings::Settings,
     unacknowledged::Partition,
 };
 use crate::consumer::lock;
 
 const COORDINATOR_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Creates the bookmarks of these partitions, and writes their starts into `assigned`, which
+/// Returns the bookmarks of these partitions, and writes their starts into `assigned`, which
 /// librdkafka is about to apply. Fails if the group's offsets cannot be read.
-pub(super) fn choose(client: &Client, assigned: &TopicPartitionList) -> KafkaResult<()> {
-    let group = client.context();
+pub(super) fn choose<C: ConsumerContext>(
+    client: &BaseConsumer<C>,
+    inspector: &Inspector,
+    settings: &Settings,
+    assigned: &TopicPartitionList,
+) -> KafkaResult<HashMap<Partition, Bookmark>> {
     let mut bookmarks = HashMap::new();
     let commits = client.committed_offsets(assigned.clone(), COORDINATOR_TIMEOUT)?;
     for commit in commits.elements() {
@@ -33,28 +41,32 @@ pub(super) fn choose(client: &Client, assigned: &TopicPartitionList) -> KafkaRes
         let mark = Mark::parse(commit.metadata()).unwrap_or_default();
         bookmarks.insert(Partition::of(&commit), Bookmark::new(position, mark));
     }
-    start_where_missing(group, &mut bookmarks);
+    start_where_missing(inspector, settings, &mut bookmarks);
 
     // If this check fails, the regular one repeats it, and reports the failure if it lasts.
     let bookmarks = Mutex::new(bookmarks);
-    let _ = log_checks::check(group, &bookmarks, REQUEST_TIMEOUT);
+    let _ = log_checks::check(inspector, settings, &bookmarks, REQUEST_TIMEOUT);
 
-    for (partition, mut bookmark) in lock(&bookmarks).drain() {
+    let mut bookmarks = mem::take(&mut *lock(&bookmarks));
+    for (partition, bookmark) in &mut bookmarks {
         if let Some(position) = bookmark.position
             && let Some(mut start) = assigned.find_partition(&partition.topic, partition.number)
         {
             start.set_offset(Offset::Offset(position))?;
         }
         bookmark.is_rewound = false;
-        lock(&group.bookmarks).insert(partition, bookmark);
     }
-    Ok(())
+    Ok(bookmarks)
 }
 
 /// Warns about the records that a group without an offset misses. If it starts at the end, that
 /// becomes its position. A log that does not answer is left to librdkafka.
-fn start_where_missing(group: &Group, bookmarks: &mut HashMap<Partition, Bookmark>) {
-    let starts_at_end = group.settings.starts_at_end();
+fn start_where_missing(
+    inspector: &Inspector,
+    settings: &Settings,
+    bookmarks: &mut HashMap<Partition, Bookmark>,
+) {
+    let starts_at_end = settings.starts_at_end();
     let edge = if starts_at_end {
         Offset::End
     } else {
@@ -62,7 +74,7 @@ fn start_where_missing(group: &Group, bookmarks: &mut HashMap<Partition, Bookmar
     };
     let is_missing = |partition: &&Partition| bookmarks[*partition].position.is_none();
     let missing: Vec<_> = bookmarks.keys().filter(is_missing).cloned().collect();
-    let edges = log_ends::ask(&group.inspector, &missing, edge, REQUEST_TIMEOUT);
+    let edges = log_ends::ask(inspector, &missing, edge, REQUEST_TIMEOUT);
     let mut edges = edges.unwrap_or_default();
 
     for partition in missing {
