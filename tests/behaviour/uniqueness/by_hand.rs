@@ -58,6 +58,7 @@ async fn a_renamed_inbox_searches_its_own_partitions_and_not_those_of_its_succes
         .app
         .execute("alter table inbox rename to orders")
         .await;
+    scenario.ok(&["unmanage", "--inbox=inbox"]).await;
     let taken = [
         "init",
         "--inbox=inbox",
