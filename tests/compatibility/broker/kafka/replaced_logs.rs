@@ -7,6 +7,10 @@ use super::*;
 /// A part of the warning that a log is read again.
 pub(super) const REWIND: &str = "was cut or replaced";
 
+#[expect(
+    clippy::disallowed_methods,
+    reason = "Kafka and the consumer follow the real clock"
+)]
 pub(super) fn in_minutes(minutes: i64) -> i64 {
     (Utc::now() + TimeDelta::minutes(minutes)).timestamp_millis()
 }
