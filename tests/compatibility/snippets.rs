@@ -205,6 +205,15 @@ async fn database_for(server: &Server, language: &str, snippet: &str) -> Databas
         let unmanage = inboxd(&database, &["unmanage", "--inbox=inbox"]);
         unmanage.clock(&server.clock).run().await.success();
     }
+    if snippet.contains("inbox_held_20261222") {
+        let hold = inboxd(&database, &["hold", "2026-12-22"]);
+        hold.clock(&server.clock).run().await.success();
+    }
+    if snippet.contains("drop schema tenant_7") {
+        database.execute("create schema tenant_7").await;
+        let init = inboxd(&database, &["init", "--inbox=tenant_7.inbox"]);
+        init.clock(&server.clock).run().await.success();
+    }
     if snippet.contains("inbox_archive") {
         let keep = "alter table inbox detach partition inboxd_partitions.inbox_2026_12_24";
         database.execute(keep).await;
@@ -305,7 +314,7 @@ async fn every_command_and_snippet_works() {
     server
         .database()
         .await
-        .execute("create role inboxd login; create role orders login")
+        .execute("create role inboxd login; create role orders login; create role tenant_7 login")
         .await;
     let mut unused = BTreeSet::from(NOT_RUN.map(|(text, _)| text));
     // `orms.rs`, `guides.rs`, `tests/deployments` and `tests/behaviour` run these pages' snippets.
