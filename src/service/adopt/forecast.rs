@@ -6,13 +6,13 @@ use serde::Serialize;
 
 use super::{memory::FILTER_BYTES_PER_MESSAGE, usage::Usage};
 use crate::service::{
+    error::Result,
     format,
-    inbox::{Inbox, OnExpiry, Policy},
-    plan::{self, Conditions},
+    inbox::{Day, Inbox, OnExpiry, Partition, Policy},
+    plan::{Conditions, Timetable},
+    postgres::{Session, Store},
+    run::Context,
 };
-
-/// Within this time, the original table and the first daily partition have both been closed.
-const SIMULATED_DAYS: u16 = 4;
 
 #[derive(Serialize)]
 pub(crate) struct Forecast {
@@ -43,15 +43,31 @@ struct Dates {
     partition_lifetime: TimeDelta,
 }
 
+/// The future runs of a table that is about to become this inbox.
+pub(super) async fn read_timetable<'a>(
+    session: &mut Session,
+    context: &'a Context,
+    inbox: &'a Inbox,
+    now: DateTime<Utc>,
+) -> Result<Timetable<'a>> {
+    let pause = match Store::open_if_present(session).await? {
+        Some(mut store) => store.pause().await?,
+        None => None,
+    };
+    let conditions = Conditions::at(pause.map_or(now, |pause| pause.until));
+    Ok(Timetable::new(inbox, &context.cron, conditions))
+}
+
 impl Forecast {
     /// `inbox` is the inbox just after the switch, and `bytes` its size. `None` if nothing expires.
     pub(super) fn new(
         inbox: &Inbox,
+        timetable: &Timetable,
         bytes: i64,
         usage: &Usage,
         now: DateTime<Utc>,
     ) -> Option<Self> {
-        let dates = Dates::forecast(inbox, now)?;
+        let dates = Dates::forecast(inbox, timetable, now)?;
         let disk = DiskSpace::estimate(inbox, bytes, usage, &dates);
 
         let mut explanation = dates.explain(inbox.policy());
@@ -73,17 +89,16 @@ impl Forecast {
 }
 
 impl Dates {
-    fn forecast(inbox: &Inbox, now: DateTime<Utc>) -> Option<Self> {
-        let mut removals =
-            plan::forecast_removals(inbox.clone(), Conditions::at(now), SIMULATED_DAYS);
-        let (_, original_removed_at) = removals.pop_first()?;
-        let (first_range, first_partition_removed_at) = removals.pop_first()?;
-        let start = first_range.from.instant()?;
+    fn forecast(inbox: &Inbox, timetable: &Timetable, now: DateTime<Utc>) -> Option<Self> {
+        let original = inbox.partitions.first()?;
+        let start = original.range.to.instant()?;
+        let first_day = Day::containing(start);
+        let first = Partition::new(inbox.object_names().partition(first_day), first_day.into());
         Some(Self {
             now,
             daily_partitions_from: start.max(now),
-            original_removed_at,
-            partition_lifetime: first_partition_removed_at - start,
+            original_removed_at: timetable.removal_date(original)?,
+            partition_lifetime: timetable.removal_date(&first)? - start,
         })
     }
 

@@ -8,6 +8,7 @@ use uuid::Uuid;
 use super::{
     AdoptionRequest,
     facts::Source,
+    forecast::read_timetable,
     plan::{AdoptionPlan, check_control_schema, check_ids, plan_schema, require_usable_policy},
     predecessor::{Predecessor, Standing},
     refusals,
@@ -22,7 +23,6 @@ use crate::service::{
         Bound, Day, Inbox, Key, Parent, Partition, PartitionMarker, Policy, Range, Relation,
         SavedRows, Settings, StoredPolicy, Trigger,
     },
-    plan::removal_at,
     postgres::{
         Part, Session, Sql, catalog,
         ddl::{comments, grants, keep_while, saved_rows, schemas, triggers},
@@ -117,7 +117,7 @@ pub(super) async fn plan(
 
     let mut consequences = predecessor.map_or(Vec::new(), |it| it.consequences(&inbox));
     consequences.push(warnings::expiry_note(&inbox));
-    consequences.extend(first_removal_note(inbox.clone(), server.now));
+    consequences.extend(first_removal_note(request, session, inbox.clone(), server.now).await?);
     consequences.push("inboxd replaces any existing comments on the table's partitions.".into());
     Ok(AdoptionPlan {
         report,
@@ -131,25 +131,31 @@ pub(super) async fn plan(
 }
 
 /// Says when the first of the existing partitions will be removed, and how many go at that time.
-fn first_removal_note(mut inbox: Inbox, now: DateTime<Utc>) -> Option<String> {
+async fn first_removal_note(
+    request: &AdoptionRequest,
+    session: &mut Session,
+    mut inbox: Inbox,
+    now: DateTime<Utc>,
+) -> Result<Option<String>> {
     let describe =
         |partition: &Relation| Some(Partition::new(partition.name.clone(), partition.range()?));
     inbox.partitions = inbox.parent.attached().filter_map(describe).collect();
     inbox.guard = inbox.parent.guard_state();
     inbox.set_retention_starts();
 
-    let rules = inbox.removal_rules();
+    let timetable = read_timetable(session, &request.context, &inbox, now).await?;
     let removals: Vec<_> = inbox
         .attached()
-        .filter_map(|partition| removal_at(partition, rules, now))
+        .filter_map(|partition| timetable.removal_date(partition))
         .collect();
-    let first = removals.iter().min()?;
-    let partitions = removals.iter().filter(|at| *at == first).count();
-    Some(format!(
-        "The first removal is due on {}, and takes all rows of {}.",
-        format::time(*first, now),
-        format::count(partitions, "existing partition")
-    ))
+    Ok(removals.iter().min().map(|first| {
+        let partitions = removals.iter().filter(|at| *at == first).count();
+        format!(
+            "The first removal is due on {}, and takes all rows of {}.",
+            format::time(*first, now),
+            format::count(partitions, "existing partition")
+        )
+    }))
 }
 
 /// Returns the key of a table that already has the shape of an inbox. Fails if `--key` differs

@@ -8,7 +8,7 @@ use super::{
     baseline::Baseline,
     choose_key::{check_other_keys, choose_key},
     facts::{Definitions, Source},
-    forecast::Forecast,
+    forecast::{Forecast, read_timetable},
     plan::{AdoptionPlan, check_control_schema, check_ids, plan_schema, require_usable_policy},
     predecessor::{Predecessor, Standing},
     refusals,
@@ -98,6 +98,8 @@ pub(super) async fn plan(
     add_warnings_and_notes(request, &mut report, &inbox, &source, &server);
     report.notes.extend(wraparound_notes(session, &inbox).await);
     let usage = Usage::read(session, table).await?;
+    let adopted = switch.resulting_inbox();
+    let timetable = read_timetable(session, &request.context, &adopted, server.now).await?;
     let mut consequences = predecessor.map_or(Vec::new(), |it| it.consequences(&inbox));
     consequences.extend(warnings::consequences(&inbox));
 
@@ -110,7 +112,7 @@ pub(super) async fn plan(
         inherits_retention: predecessor.is_some_and(Predecessor::has_retention),
         watch: None,
         is_watched: false,
-        forecast: Forecast::new(&switch.resulting_inbox(), source.bytes, &usage, server.now),
+        forecast: Forecast::new(&adopted, &timetable, source.bytes, &usage, server.now),
         worth: worth::assess(&inbox, &source, &usage),
         steps,
     })

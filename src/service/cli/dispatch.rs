@@ -58,7 +58,7 @@ async fn execute_once(arguments: &Arguments, stop: &CancellationToken) -> Result
         }
     }
     let contexts = database_contexts(&config, stop)?;
-    let Some(output) = execute_on_all(arguments, &config, contexts).await? else {
+    let Some(output) = execute_on_all(arguments, contexts).await? else {
         return Ok(exit_code::INTERRUPTED);
     };
     if arguments.json {
@@ -77,11 +77,7 @@ async fn execute_once(arguments: &Arguments, stop: &CancellationToken) -> Result
 
 /// Works on all databases at once, so that one that is slow or down delays no other. Returns `None`
 /// if the command was interrupted.
-async fn execute_on_all(
-    arguments: &Arguments,
-    config: &Config,
-    contexts: Vec<Context>,
-) -> Result<Option<Output>> {
+async fn execute_on_all(arguments: &Arguments, contexts: Vec<Context>) -> Result<Option<Output>> {
     let names: Vec<String> = contexts
         .iter()
         .filter_map(|context| context.database.name.clone())
@@ -102,7 +98,7 @@ async fn execute_on_all(
 
     let executions = contexts.into_iter().map(|context| {
         let span = context.database.span();
-        execute_on_database(arguments, config, context).instrument(span)
+        execute_on_database(arguments, context).instrument(span)
     });
     let results: Option<Vec<Result<Output>>> = join_all(executions).await.into_iter().collect();
     let Some(mut results) = results else {
@@ -139,14 +135,13 @@ fn list_databases(
 /// Executes the command on one database. Returns `None` if it was interrupted.
 async fn execute_on_database(
     arguments: &Arguments,
-    config: &Config,
     mut context: Context,
 ) -> Option<Result<Output>> {
     let command = &arguments.command;
     context.scope.only = command.inbox();
     context.audit = Audit::new(user_name(), arguments.reason.clone());
 
-    let work = inbox_commands::execute(arguments, &config.schedule.cron, &context);
+    let work = inbox_commands::execute(arguments, &context);
     let handles_stop_itself = matches!(command, Command::Init { .. } | Command::Run(_));
     let result = if handles_stop_itself {
         // These commands finish their current SQL statement first.
@@ -215,6 +210,7 @@ fn database_contexts(config: &Config, stop: &CancellationToken) -> Result<Vec<Co
     let mut contexts = Vec::new();
     for target in &config.targets {
         let mut context = Context::new(target.database.clone(), target.scope.clone(), stop.clone());
+        context.cron = config.schedule.cron.clone().into();
         context.max_postponement = config.schedule.max_postponement();
         context.lock_timeout = config.schedule.lock_timeout;
         contexts.push(context);

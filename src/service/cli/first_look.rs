@@ -36,7 +36,8 @@ async fn serve_on(
 ) -> Result<()> {
     let database_name = None;
     let database = Database::new(database_name, postgres.connection_string()?);
-    let context = Context::new(database.clone(), config.scope.clone(), stop.clone());
+    let mut context = Context::new(database.clone(), config.scope.clone(), stop.clone());
+    context.cron = config.schedule.cron.clone().into();
     init::init(&context).await?;
     run::run(&context).await?;
 

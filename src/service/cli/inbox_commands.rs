@@ -20,7 +20,6 @@ use crate::service::{
         partitions::{self, DayOrTable},
         pause, policy, preview, repair, unmanage,
     },
-    config::Cron,
     format,
     health::{
         Snapshot,
@@ -33,29 +32,25 @@ use crate::service::{
     run::{self, Context, FinishedRun},
 };
 
-pub(super) async fn execute(
-    arguments: &Arguments,
-    cron: &Cron,
-    context: &Context,
-) -> Result<Output> {
+pub(super) async fn execute(arguments: &Arguments, context: &Context) -> Result<Output> {
     let mut context = context.clone();
     let creates_inbox = matches!(arguments.command, Command::Init { .. } | Command::Adopt(_));
     if creates_inbox && !context.scope.variables.is_empty() {
         let mut session = context.database.connect().await?;
         context = context.with_recorded_policies(&mut session).await;
     }
-    let result = execute_command(arguments, cron, &context).await;
+    let result = execute_command(arguments, &context).await;
     name_hints::warn_about_similar_tables(&context, &result).await;
     result
 }
 
-async fn execute_command(arguments: &Arguments, cron: &Cron, context: &Context) -> Result<Output> {
+async fn execute_command(arguments: &Arguments, context: &Context) -> Result<Output> {
     match &arguments.command {
         Command::Init { dry_run: true, .. } => show_setup(context).await,
         Command::Init { .. } => init_and_run(context).await,
         Command::Run(_) => run_and_check(context).await,
         Command::Policy(options) => show_or_change_policy(context, options).await,
-        Command::Plan { days, .. } => show_plan(context, cron, *days).await,
+        Command::Plan { days, .. } => show_plan(context, *days).await,
         Command::Status { .. } => show_status(context).await,
         Command::Partitions { .. } => show_partitions(context).await,
         Command::History { limit, .. } => show_history(context, *limit).await,
@@ -168,8 +163,8 @@ async fn check_and_record(context: &Context, session: Session) -> Snapshot {
 }
 
 /// Fails if the configuration names a table that is not an inbox.
-async fn show_plan(context: &Context, cron: &Cron, days: Option<u16>) -> Result<Output> {
-    let plan = preview::preview(context, cron, days).await?;
+async fn show_plan(context: &Context, days: Option<u16>) -> Result<Output> {
+    let plan = preview::preview(context, days).await?;
     let inboxd = run::command::Command::for_database(&context.database);
     for table in &plan.unusable_tables {
         let UnusableTable { name, defect, .. } = table;

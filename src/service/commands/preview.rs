@@ -1,15 +1,11 @@
 //! `inboxd plan`: shows the steps that future maintenance runs will take. It changes nothing.
 
-mod timetable;
-
 use chrono::{DateTime, TimeDelta, Utc};
 use serde::Serialize;
 use tokio_util::sync::CancellationToken;
 use utoipa::ToSchema;
 
-use self::timetable::Timetable;
 use crate::service::{
-    config::Cron,
     error::{Error, Result},
     inbox::{Day, Inbox, QualifiedName, Safeguards},
     inspect::UnusableTable,
@@ -22,8 +18,12 @@ use crate::service::{
 #[derive(Serialize, ToSchema)]
 pub(crate) struct Plan {
     pub(crate) steps: Vec<PlannedStep>,
-    /// The current maintenance pause, or `null`. The steps are dated as if it ended now.
+    /// The current maintenance pause, or `null`. The steps, and the days that they cover, begin at
+    /// its end.
     pub(crate) paused: Option<Pause>,
+    /// The time at which the plan begins.
+    #[serde(skip)]
+    pub(crate) from: DateTime<Utc>,
     /// The time and the partition of the first removal, if the steps include none.
     #[serde(skip)]
     pub(crate) next_removal: Option<(DateTime<Utc>, QualifiedName)>,
@@ -73,7 +73,7 @@ struct Horizon {
 
 /// Returns the steps that are due now, and those of the runs in the next `days` days. Without
 /// `days`, it looks far enough ahead for the removals that a change of the policy makes due.
-pub(crate) async fn preview(context: &Context, cron: &Cron, days: Option<u16>) -> Result<Plan> {
+pub(crate) async fn preview(context: &Context, days: Option<u16>) -> Result<Plan> {
     let mut session = context.database.connect().await?;
     let mut observation = context.observe(&mut session).await?;
     let days_for_removals = preview_settings(&mut session, &mut observation, context).await;
@@ -88,8 +88,7 @@ pub(crate) async fn preview(context: &Context, cron: &Cron, days: Option<u16>) -
     // could keep any number of threads busy.
     let abandoned = CancellationToken::new();
     let _cancel_on_drop = abandoned.clone().drop_guard();
-    let cron = cron.clone();
-    let forecast = move || forecast_all(observation, &cron, horizon, &kept, &abandoned);
+    let forecast = move || forecast_all(observation, horizon, &kept, &abandoned);
     tokio::task::spawn_blocking(forecast)
         .await
         .map_err(Error::bug)
@@ -179,16 +178,15 @@ async fn kept_partitions(
 /// partitions that `keep_while` keeps at present.
 fn forecast_all(
     observation: Observation,
-    cron: &Cron,
     horizon: Horizon,
     kept: &[QualifiedName],
     abandoned: &CancellationToken,
 ) -> Plan {
-    let conditions = observation.conditions_without_pause();
+    let conditions = observation.conditions_after_pause();
     let last_day = Day::containing(conditions.now).plus(horizon.days.into());
     let (mut steps, mut next_removals) = (Vec::new(), Vec::new());
     for inbox in &observation.inboxes {
-        let timetable = Timetable::new(inbox, cron, conditions);
+        let timetable = observation.timetable(inbox);
         let runs = plan::forecast(inbox.clone(), conditions, horizon.days);
         let due_steps = runs.take_while(|_| !abandoned.is_cancelled()).flatten();
         let dated = due_steps.filter_map(|(due, step)| {
@@ -197,7 +195,7 @@ fn forecast_all(
                 // It is always listed, because `inboxd run` would not wait for the schedule.
                 Phase::Remove if due == conditions.now => timetable.scheduled_run(due)?,
                 Phase::Remove => timetable
-                    .removal_of(step.target()?)
+                    .removal_date_of(step.target()?)
                     .filter(|at| horizon.has_later_removals || *at < last_day.end())?,
                 // The simulated runs are hourly, but these steps become due with a new day.
                 _ => conditions.now.max(Day::containing(due).start()),
@@ -211,7 +209,10 @@ fn forecast_all(
                 steps.push(planned);
             }
         }
-        next_removals.extend(timetable.next_removal(kept));
+        for partition in inbox.attached().filter(|it| !kept.contains(&it.name)) {
+            let date = timetable.removal_date(partition);
+            next_removals.extend(date.map(|at| (at, partition.name.clone())));
+        }
     }
     steps.sort_by_key(|planned| (planned.at, planned.step.phase));
 
@@ -220,6 +221,7 @@ fn forecast_all(
     Plan {
         steps,
         paused: observation.pause,
+        from: conditions.now,
         next_removal: next_removals.into_iter().min().filter(|_| !has_removal),
         unusable_tables: observation.unusable_tables,
     }

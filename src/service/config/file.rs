@@ -7,9 +7,8 @@ use secrecy::SecretString;
 use serde::Deserialize;
 use serde_json::{Map, Value};
 
-use super::{Cron, Variables, databases, input, tokens::Http};
-use crate::service::parse;
-use crate::service::run::standbys::DEFAULT_MAX_POSTPONEMENT;
+use super::{Variables, databases, input, tokens::Http};
+use crate::service::{parse, plan::Cron, run::standbys::DEFAULT_MAX_POSTPONEMENT};
 
 const DEFAULT_OBSERVER_INTERVAL: Duration = Duration::from_secs(5);
 

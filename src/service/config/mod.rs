@@ -3,7 +3,6 @@
 //!
 //! An error names the setting but never quotes its value, which may be a misplaced secret.
 
-mod cron;
 mod databases;
 mod file;
 mod inbox_settings;
@@ -14,7 +13,6 @@ mod tests;
 mod tokens;
 
 pub(crate) use self::{
-    cron::Cron,
     databases::URL_VARIABLE,
     file::LogFormat,
     input::{Variables, redact},

@@ -1,7 +1,10 @@
 //! Tests which source of a setting wins, and the error messages for invalid settings.
 
 use super::*;
-use crate::service::inbox::{Policy, QualifiedName, Settings};
+use crate::service::{
+    inbox::{Policy, QualifiedName, Settings},
+    plan::Cron,
+};
 
 fn load_config(toml: &str, variables: &[(&str, &str)]) -> anyhow::Result<Config> {
     let file = tempfile::NamedTempFile::new().unwrap();

@@ -12,7 +12,7 @@ use crate::clock;
 use crate::service::{
     format,
     inbox::{Day, FilterProgress, Inbox, Partition, PartitionBy, Policy, QualifiedName, Stage},
-    plan::{Action, plan},
+    plan::{Action, Timetable, plan},
     postgres::catalog::statistics::StatisticsByTable,
     run::Observation,
 };
@@ -133,9 +133,12 @@ impl InboxView {
     ) -> Self {
         let now = observation.now;
         let policy = inbox.policy();
+        let timetable = observation.timetable(inbox);
         let attached: Vec<PartitionView> = inbox
             .attached()
-            .map(|partition| PartitionView::new(partition, inbox, statistics, observation))
+            .map(|partition| {
+                PartitionView::new(partition, inbox, statistics, observation, &timetable)
+            })
             .collect();
         let holds = inbox.partitions.iter().flat_map(Partition::holds).collect();
 
@@ -159,7 +162,7 @@ impl InboxView {
             ..Self::default()
         };
         view.explain_unknown_measures(observation);
-        view.add_absent_partitions(inbox, statistics, observation);
+        view.add_absent_partitions(inbox, statistics, observation, &timetable);
         view
     }
 
@@ -201,17 +204,15 @@ impl InboxView {
         inbox: &Inbox,
         statistics: &StatisticsByTable,
         observation: &Observation,
+        timetable: &Timetable,
     ) {
         let now = observation.now;
+        let view_of =
+            |partition| PartitionView::new(partition, inbox, statistics, observation, timetable);
         for partition in inbox.lost(now) {
             // A truncated partition is lost but still attached, so it is listed already.
             if partition.stage != Stage::Attached {
-                self.partitions.push(PartitionView::new(
-                    partition,
-                    inbox,
-                    statistics,
-                    observation,
-                ));
+                self.partitions.push(view_of(partition));
             }
         }
 
@@ -219,11 +220,12 @@ impl InboxView {
             if let Action::Create(target) | Action::Attach(target) = step.action
                 && inbox.lost(now).all(|lost| lost.range != target.range)
             {
-                self.partitions.push(PartitionView::missing(target, inbox));
+                self.partitions
+                    .push(PartitionView::missing(target, inbox, timetable));
             }
         }
         for partition in inbox.detached().filter(|partition| partition.is_removing()) {
-            let view = PartitionView::new(partition, inbox, statistics, observation);
+            let view = view_of(partition);
             if self
                 .partitions
                 .iter()

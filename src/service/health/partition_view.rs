@@ -9,7 +9,7 @@ use crate::clock;
 use crate::service::{
     format::date,
     inbox::{Day, Inbox, Partition, QualifiedName},
-    plan::{Target, removal_at},
+    plan::{Target, Timetable},
     postgres::catalog::statistics::StatisticsByTable,
     run::Observation,
 };
@@ -38,8 +38,8 @@ pub(crate) struct PartitionView {
     pub(crate) vacuums: Option<i64>,
     /// The size of the partition and of its saved rows on disk, in bytes.
     pub(crate) bytes: Option<i64>,
-    /// The earliest time at which a scheduled maintenance run removes the partition. `null` if no
-    /// removal is planned.
+    /// When the service removes the partition, given its schedule and any pause. `keep_while` or a
+    /// busy standby can delay the removal. `null` if the partition stays.
     pub(crate) removal_at: Option<DateTime<Utc>>,
     /// The reason for the partition's retention hold, which protects it from removal. `null` if the
     /// partition has no retention hold.
@@ -97,6 +97,7 @@ impl PartitionView {
         inbox: &Inbox,
         statistics: &StatisticsByTable,
         observation: &Observation,
+        timetable: &Timetable,
     ) -> Self {
         let measured = statistics.get(&partition.oid);
         // With track_counts off, the row counts mean nothing. The size is still valid.
@@ -105,8 +106,6 @@ impl PartitionView {
         } else {
             None
         };
-        let pause = observation.pause.as_ref();
-        let earliest_run = pause.map_or(observation.now, |pause| pause.until);
 
         Self {
             state: PartitionState::of(partition, inbox, observation.now),
@@ -115,16 +114,22 @@ impl PartitionView {
             vacuums: counted.map(|table| table.vacuums),
             bytes: measured
                 .and_then(|table| Some(table.bytes? + saved_bytes(partition, statistics))),
-            removal_at: removal_at(partition, inbox.removal_rules(), earliest_run),
+            removal_at: timetable.removal_date(partition),
             hold: reasons_for_hold(partition),
-            // Supplies only the day, the names and the range.
-            ..Self::missing(partition.into(), inbox)
+            ..Self::of_target(partition.into(), inbox)
         }
     }
 
     /// The view of a partition that should exist. Its state is [`PartitionState::Missing`], which
     /// is the default, and it has no statistics.
-    pub(super) fn missing(target: Target, inbox: &Inbox) -> Self {
+    pub(super) fn missing(target: Target, inbox: &Inbox, timetable: &Timetable) -> Self {
+        Self {
+            removal_at: timetable.removal_date_of(&target),
+            ..Self::of_target(target, inbox)
+        }
+    }
+
+    fn of_target(target: Target, inbox: &Inbox) -> Self {
         Self {
             day: target.range.day(),
             table: target.partition.to_string(),

@@ -10,7 +10,6 @@ use super::{Problem, ProblemKind};
 use crate::service::{
     format,
     inbox::{Day, Inbox, Partition, Policy, Safeguards, Scope, Settings},
-    plan::removal_at,
     run::{Observation, command::Command},
 };
 
@@ -35,7 +34,7 @@ pub(super) fn problems(
     let problems = [
         unknown_retention_problem(inbox, inboxd),
         mismatch.or_else(|| laxer_configuration_problem(inbox, applied?, now, inboxd)),
-        loosened_policy_problem(inbox, now, inboxd),
+        loosened_policy_problem(inbox, observation, inboxd),
     ];
     problems.into_iter().flatten().collect()
 }
@@ -164,7 +163,11 @@ fn laxer_values(settings: &Settings, policy: &Policy) -> Option<Safeguards> {
 }
 
 /// Warns that a change of the policy lets more data go, until a partition that it affects is gone.
-fn loosened_policy_problem(inbox: &Inbox, now: DateTime<Utc>, inboxd: &Command) -> Option<Problem> {
+fn loosened_policy_problem(
+    inbox: &Inbox,
+    observation: &Observation,
+    inboxd: &Command,
+) -> Option<Problem> {
     let former = inbox.safeguards_given_up();
     if former.is_empty() {
         return None;
@@ -172,7 +175,10 @@ fn loosened_policy_problem(inbox: &Inbox, now: DateTime<Utc>, inboxd: &Command) 
 
     let (changes, losses): (Vec<_>, Vec<_>) = describe_changes(&former, inbox.policy()).unzip();
     let mut problem = Problem::warning(ProblemKind::ShortenedRetention, changes.join(", and "));
-    for line in losses.into_iter().chain(describe_first_removal(inbox, now)) {
+    for line in losses
+        .into_iter()
+        .chain(describe_first_removal(inbox, observation))
+    {
         problem = problem.detail(line);
     }
     Some(problem.remedy(format!(
@@ -223,7 +229,9 @@ fn describe_changes(
 }
 
 /// Says which affected messages go first, and when. `None` if no removal is scheduled.
-fn describe_first_removal(inbox: &Inbox, now: DateTime<Utc>) -> Option<String> {
+fn describe_first_removal(inbox: &Inbox, observation: &Observation) -> Option<String> {
+    let now = observation.now;
+    let timetable = observation.timetable(inbox);
     let rules = inbox.removal_rules();
     let former_retention = inbox.safeguards_given_up().retention;
     // A second change does not restart the delay of what the first one has made expire.
@@ -235,7 +243,7 @@ fn describe_first_removal(inbox: &Inbox, now: DateTime<Utc>) -> Option<String> {
 
     let mut removals = Vec::new();
     for partition in inbox.attached().filter(is_affected) {
-        if let Some(at) = removal_at(&partition.as_if_closed(), rules, now) {
+        if let Some(at) = timetable.removal_date(partition) {
             removals.push((at, partition.range));
         }
     }

@@ -57,12 +57,29 @@ fn reason_to_remove(inbox: &Inbox) -> String {
 /// There are none while the clocks of host and database disagree, because either may be wrong.
 fn removable(inbox: &Inbox, conditions: Conditions) -> impl Iterator<Item = &Partition> {
     inbox.partitions.iter().filter(move |partition| {
-        let may_go = match partition.stage {
-            Stage::Attached => !is_referenced(partition, inbox),
-            Stage::Detaching(_) | Stage::Detached(_) | Stage::Gone => partition.is_removing(),
-        };
-        may_go && conditions.clocks_agree && is_removal_due(partition, inbox, conditions.now)
+        conditions.clocks_agree
+            && is_removal_due(partition, inbox, conditions.now)
+            && may_go(partition, inbox)
     })
+}
+
+/// Whether a run may remove the partition once that is due.
+pub(super) fn may_go(partition: &Partition, inbox: &Inbox) -> bool {
+    match partition.stage {
+        Stage::Attached => !is_referenced(partition, inbox),
+        Stage::Detaching(_) | Stage::Detached(_) | Stage::Gone => partition.is_removing(),
+    }
+}
+
+/// Whether a partition has expired, and a run would now begin to count its removal delay.
+pub(crate) fn has_expired_unseen(inbox: &Inbox, conditions: Conditions) -> bool {
+    let rules = inbox.removal_rules();
+    let is_unseen = |partition: &Partition| {
+        partition.expiry.is_none()
+            && partition.marker.is_some()
+            && rules.has_expired(partition, conditions.now)
+    };
+    conditions.records_expiry() && inbox.attached().any(is_unseen)
 }
 
 /// Whether a foreign key references the partition. If the key references the whole inbox, a detach

@@ -2,12 +2,12 @@
 
 #![deny(clippy::wildcard_enum_match_arm)]
 
-use std::{collections::BTreeMap, time::Duration};
+use std::time::Duration;
 
 use chrono::{DateTime, TimeDelta, Utc};
 
-use super::{Action, Conditions, Step, Target, expiry_after_run, plan, removal_at};
-use crate::service::inbox::{Bound, Day, DetachedBy, Filter, Inbox, Partition, Range, Stage};
+use super::{Action, Conditions, Step, Target, expiry_after_run, plan};
+use crate::service::inbox::{Bound, Day, DetachedBy, Filter, Inbox, Partition, Stage};
 
 /// A simulated run this soon after midnight stands for the run that the service starts at midnight.
 const ON_TIME: TimeDelta = TimeDelta::hours(2);
@@ -28,26 +28,6 @@ pub(crate) fn forecast(
         conditions.now += TimeDelta::hours(1);
         steps.into_iter().map(|step| (at, step)).collect()
     })
-}
-
-/// When each partition will be removed, if its retention begins within `days` days. Simulating the
-/// runs until the removal would take too long for a retention of years.
-pub(crate) fn forecast_removals(
-    mut inbox: Inbox,
-    mut conditions: Conditions,
-    days: u16,
-) -> BTreeMap<Range, DateTime<Utc>> {
-    let mut removals = BTreeMap::new();
-    for _ in 0..=TimeDelta::days(days.into()).num_hours() {
-        simulate_run(&mut inbox, conditions);
-        for partition in &inbox.partitions {
-            if let Some(at) = removal_at(partition, inbox.removal_rules(), conditions.now) {
-                removals.entry(partition.range).or_insert(at);
-            }
-        }
-        conditions.now += TimeDelta::hours(1);
-    }
-    removals
 }
 
 /// Plans one run, applies its steps to the inbox in memory, and returns them.

@@ -14,6 +14,7 @@ use super::{Metadata, Observation, standbys};
 use crate::service::{
     error::Result,
     inbox::{Inbox, QualifiedName, Scope, Settings},
+    plan::Cron,
     postgres::{
         Audit, Database, Event, EventKind, Session, Sql,
         catalog::{self, ServerState},
@@ -31,6 +32,8 @@ pub(crate) struct Context {
     pub(crate) max_postponement: Duration,
     /// The longest wait for a lock that blocks inserts. `None` for the default.
     pub(crate) lock_timeout: Option<Duration>,
+    /// The schedule of the service. A command takes it from its own configuration.
+    pub(crate) cron: Arc<Cron>,
     /// The longest time between two scheduled runs. `None` unless this process is the service.
     pub(crate) schedule_interval: Option<Duration>,
     /// Cancelled on shutdown. A run then starts no further step.
@@ -59,6 +62,7 @@ impl Context {
             audit: Audit::default(),
             max_postponement: standbys::DEFAULT_MAX_POSTPONEMENT,
             lock_timeout: None,
+            cron: Arc::default(),
             schedule_interval: None,
             stop,
             memory: Arc::default(),
@@ -101,6 +105,7 @@ impl Context {
     ) -> Result<Observation> {
         let mut observation = metadata.observe(session, &self.scope, server).await?;
         observation.max_postponement = self.max_postponement;
+        observation.cron = Arc::clone(&self.cron);
         observation.schedule_interval = self.schedule_interval;
         for inbox in &mut observation.inboxes {
             inbox.lock_timeout = self.lock_timeout;

@@ -1,6 +1,6 @@
 //! Reads everything that planning and health checks need. It changes nothing in the database.
 
-use std::{collections::HashMap, time::Duration};
+use std::{collections::HashMap, sync::Arc, time::Duration};
 
 use chrono::{DateTime, Utc};
 use uuid::Uuid;
@@ -12,7 +12,7 @@ use crate::service::{
         Advice, Defect, Inbox, Parent, PartitionRow, QualifiedName, Safeguards, Scope, Wraparound,
     },
     inspect::{Candidates, Discovered, Remembered, UnusableTable, discover},
-    plan::{self, Conditions},
+    plan::{self, Conditions, Cron, Timetable},
     postgres::{
         OpenProblem, Pause, Session, Store,
         catalog::{self, ServerState},
@@ -31,6 +31,7 @@ pub(crate) struct Observation {
     pub(crate) pause: Option<Pause>,
     /// When the last pause ended, or when the current one will.
     pub(crate) resumed_at: Option<DateTime<Utc>>,
+    pub(crate) cron: Arc<Cron>,
     /// The longest time between two scheduled runs. `None` unless this process is the service.
     pub(crate) schedule_interval: Option<Duration>,
     /// Since when removals have been waiting for a standby, by the id of their inbox.
@@ -147,6 +148,7 @@ impl Metadata {
             keyless_copies,
             taken_days,
             superseded_records,
+            cron: Arc::default(),
             schedule_interval: None,
             max_postponement: Duration::ZERO,
         })
@@ -221,8 +223,20 @@ impl Observation {
         }
     }
 
-    /// Returns the conditions as if maintenance were not paused, so that health checks and `inboxd
-    /// plan` still show the steps that are due.
+    /// Returns the conditions of the first run that can do its work: now, or at the end of a pause.
+    pub(crate) fn conditions_after_pause(&self) -> Conditions {
+        Conditions {
+            now: self.pause.as_ref().map_or(self.now, |pause| pause.until),
+            ..self.conditions_without_pause()
+        }
+    }
+
+    pub(crate) fn timetable<'a>(&'a self, inbox: &'a Inbox) -> Timetable<'a> {
+        Timetable::new(inbox, &self.cron, self.conditions_after_pause())
+    }
+
+    /// Returns the conditions as if maintenance were not paused, so that health checks still
+    /// show the steps that are due.
     pub(crate) fn conditions_without_pause(&self) -> Conditions {
         // Without the server's statistics, a run could not know which partitions it has frozen.
         let wraparound = if self.server.counts_rows {

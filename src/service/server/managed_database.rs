@@ -20,7 +20,7 @@ use super::{
     webhook::Webhook,
 };
 use crate::service::{
-    config::{Config, Cron},
+    config::Config,
     error::{Error, Result},
     health::{Problem, Snapshot, check},
     inbox::QualifiedName,
@@ -40,7 +40,6 @@ const FIRST_CHECK_WAIT: Duration = Duration::from_secs(2);
 #[derive(Clone)]
 pub(super) struct ManagedDatabase {
     pub(super) context: Context,
-    pub(super) cron: Arc<Cron>,
     pub(super) runs: Runs,
     pub(super) watchdog: Watchdog,
     /// Whether the token of the request that has this handle may make changes.
@@ -80,7 +79,7 @@ impl ManagedDatabase {
         context.database.skip_slots();
         let observer_context = with_heartbeat(&context, &watchdog.observer);
 
-        let scheduler = Scheduler::new(scheduler_context.clone(), config.schedule.cron.clone());
+        let scheduler = Scheduler::new(scheduler_context.clone());
         let runs = scheduler.runs();
         let webhook_problem = webhook.as_ref().map(|webhook| webhook.problem.clone());
         let (observer, snapshots) = Observer::new(
@@ -93,7 +92,6 @@ impl ManagedDatabase {
 
         let database = Self {
             context,
-            cron: Arc::new(config.schedule.cron.clone()),
             runs,
             watchdog,
             may_change: false,

@@ -20,7 +20,7 @@ use super::{
 };
 use crate::clock;
 use crate::service::{
-    config::{Config, Cron},
+    config::Config,
     error::{Error, ErrorKind, Result},
     health::{
         Problem, ProblemKind, Snapshot,
@@ -84,7 +84,6 @@ impl Snapshots {
 
 pub(super) struct Observer {
     context: Context,
-    cron: Cron,
     interval: Duration,
     runs: Runs,
     watchdog: Watchdog,
@@ -115,7 +114,6 @@ impl Observer {
         let (refresh_sender, refresh_receiver) = mpsc::channel(MAX_QUEUED_REFRESHES);
         let observer = Self {
             context,
-            cron: config.schedule.cron.clone(),
             interval: config.observer.interval(),
             runs,
             watchdog,
@@ -187,8 +185,8 @@ impl Observer {
             Err(error) => mark_unreadable(self.last_snapshot(), &error, &self.context),
         };
         let paused_until = snapshot.paused.as_ref().map(|pause| pause.until);
-        snapshot.schedule = Some(self.cron.to_string());
-        snapshot.next_run_at = self.cron.next_run(clock::now(), paused_until);
+        snapshot.schedule = Some(self.context.cron.to_string());
+        snapshot.next_run_at = self.context.cron.next_run(clock::now(), paused_until);
         self.record_changes(&mut snapshot, deadline).await;
         snapshot
     }
@@ -323,7 +321,7 @@ impl Observer {
     }
 
     fn overdue_problem(&self, snapshot: &Snapshot) -> Option<Problem> {
-        watchdog::overdue_problem(snapshot, &self.cron, self.runs.last_error())
+        watchdog::overdue_problem(snapshot, &self.context.cron, self.runs.last_error())
     }
 
     /// The snapshot that was published last, or an empty one.

@@ -9,7 +9,7 @@ use crate::service::{
     health::check::Checked,
     history::{Transition, gaps},
     inbox::QualifiedName,
-    plan::{Step, plan},
+    plan::{Step, has_expired_unseen, plan},
     run::{Context, apply_settings, backoff},
 };
 
@@ -24,6 +24,9 @@ pub(super) enum RunReason {
     PendingSettings(QualifiedName),
     /// This inbox has come from a dump, and no run has made its count due yet.
     Restored(QualifiedName),
+    /// A partition of this inbox has expired. The run begins its removal delay, so that the removal
+    /// date does not depend on whether the nightly run comes a second before or after the expiry.
+    Expiry(QualifiedName),
     /// The catalog shows that a deduplication gap has begun or ended. Only a run records that.
     DeduplicationGap {
         /// The deduplication gap's key in `inboxd.problems`.
@@ -39,6 +42,9 @@ pub(super) fn from_inboxes(context: &Context, checked: &Checked) -> Vec<RunReaso
     let restored = checked.observation.restored_inboxes();
     reasons.extend(restored.map(|inbox| RunReason::Restored(inbox.name().clone())));
     for inbox in &checked.observation.inboxes {
+        if has_expired_unseen(inbox, checked.observation.conditions()) {
+            reasons.push(RunReason::Expiry(inbox.name().clone()));
+        }
         if apply_settings::has_settings(context, inbox)
             && !checked.applied_settings.contains_key(&inbox.stored.id)
         {

@@ -15,8 +15,8 @@ use tracing::Instrument;
 use crate::clock;
 use crate::service::{
     adopt,
-    config::Cron,
     error::{Error, Result},
+    plan::Cron,
     postgres::{RunRecord, Session, SlotLength},
     run::{Context, Run, StartedBy},
 };
@@ -30,7 +30,6 @@ const ALL_QUEUED: usize = usize::MAX;
 /// The task that executes the maintenance runs of one database.
 pub(super) struct Scheduler {
     context: Context,
-    cron: Cron,
     queue: mpsc::UnboundedReceiver<Request>,
     runs: Runs,
 }
@@ -75,7 +74,7 @@ pub(super) struct UnrecordedRun {
 }
 
 impl Scheduler {
-    pub(super) fn new(context: Context, cron: Cron) -> Self {
+    pub(super) fn new(context: Context) -> Self {
         let (requests, queue) = mpsc::unbounded_channel();
         let runs = Runs {
             requests,
@@ -83,7 +82,6 @@ impl Scheduler {
         };
         Self {
             context,
-            cron,
             queue,
             runs,
         }
@@ -175,7 +173,12 @@ impl Scheduler {
     }
 
     async fn begin_run(&self, session: Result<Session>, requests: &[Request]) -> Result<Run> {
-        Run::begin(&self.context, session?, started_by(requests, &self.cron)).await
+        Run::begin(
+            &self.context,
+            session?,
+            started_by(requests, &self.context.cron),
+        )
+        .await
     }
 }
 
@@ -322,7 +325,7 @@ mod tests {
         let url = ConnectionString::parse("postgres://?host=/nowhere", |_| None).unwrap();
         let database = Database::new(None, url);
         let context = Context::new(database.clone(), Default::default(), Default::default());
-        let task = tokio::spawn(Scheduler::new(context, Cron::default()).run());
+        let task = tokio::spawn(Scheduler::new(context).run());
 
         sleep(Duration::from_secs(300)).await;
         assert!(database.heartbeat.age() <= IDLE_HEARTBEAT);

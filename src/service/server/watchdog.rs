@@ -9,9 +9,9 @@ use chrono::{DateTime, TimeDelta, Utc};
 
 use crate::clock;
 use crate::service::{
-    config::Cron,
     error::Error,
     health::{Problem, ProblemKind, Snapshot},
+    plan::Cron,
     postgres::Heartbeat,
 };
 

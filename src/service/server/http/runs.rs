@@ -51,11 +51,7 @@ pub(super) async fn plan(
     }
 
     let mut plan = database
-        .execute(preview::preview(
-            &database.context,
-            &database.cron,
-            Some(days),
-        ))
+        .execute(preview::preview(&database.context, Some(days)))
         .await?;
     if database.is_anonymous
         && let Some(pause) = &mut plan.paused
