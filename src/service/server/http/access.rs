@@ -1,4 +1,5 @@
-//! Authenticates HTTP requests. [`authorize`] has the rules.
+//! Authenticates HTTP requests. A route needs a token unless it is listed in [`OPEN`] or in
+//! [`READABLE_FROM_LOCALHOST`]. [`authorize`] has the other rules.
 
 use std::{
     net::{IpAddr, SocketAddr},
@@ -24,6 +25,30 @@ use crate::service::{
     config::Token,
     server::managed_database::{Databases, ManagedDatabase},
 };
+
+/// The routes that anybody may read.
+const OPEN: &[&str] = &[
+    "/livez",
+    "/readyz",
+    "/healthz",
+    "/metrics",
+    "/openapi.json",
+    "/page.css",
+    "/page.js",
+];
+
+/// The routes that localhost may read while no token is configured. They must then show neither
+/// messages nor the history.
+const READABLE_FROM_LOCALHOST: &[&str] = &[
+    "/",
+    "/inbox",
+    "/v1/status",
+    "/v1/plan",
+    "/v1/inboxes",
+    "/v1/inboxes/{name}",
+    "/v1/inboxes/{name}/partitions",
+    "/v1/inboxes/{name}/policy",
+];
 
 /// The challenges of a response 401. `Basic` makes a browser prompt for a password, and the user
 /// enters a token. Each needs a header of its own: Chromium reads only one challenge per header.
@@ -67,6 +92,36 @@ pub(crate) enum LocalAccess {
     Admin,
 }
 
+/// Who may read a route.
+#[derive(PartialEq, Eq)]
+pub(super) enum Readers {
+    Anybody,
+    LocalhostOrToken,
+    Token,
+}
+
+impl Readers {
+    /// Looks up a path, which does not include the prefix of a database.
+    pub(super) fn of(path: &str) -> Self {
+        let is_in = |routes: &[&str]| routes.iter().any(|route| matches_route(path, route));
+        if is_in(OPEN) {
+            Self::Anybody
+        } else if is_in(READABLE_FROM_LOCALHOST) {
+            Self::LocalhostOrToken
+        } else {
+            Self::Token
+        }
+    }
+}
+
+/// Whether a path belongs to a route, in which `{name}` stands for any one segment.
+fn matches_route(path: &str, route: &str) -> bool {
+    let segments = || route.split('/');
+    let mut pairs = segments().zip(path.split('/'));
+    segments().count() == path.split('/').count()
+        && pairs.all(|(expected, given)| expected == given || expected == "{name}")
+}
+
 /// The sender of an authorised request.
 struct Client {
     name: String,
@@ -83,6 +138,9 @@ pub(super) async fn require_authorization(
     mut request: Request,
     next: Next,
 ) -> Response {
+    if request.method().is_safe() && Readers::of(request.uri().path()) == Readers::Anybody {
+        return next.run(request).await;
+    }
     let client = match authorize(&access, peer.ip(), request.method(), request.headers()) {
         Ok(client) => client,
         Err(error) => return refusal_response(error),
@@ -102,7 +160,7 @@ pub(super) async fn require_authorization(
     next.run(request).await
 }
 
-/// Refuses a client without a token. Each handler that reads messages or the history begins here.
+/// Refuses a client that has been let in without a token.
 pub(super) fn require_token(database: &ManagedDatabase) -> ApiResult<()> {
     if database.is_anonymous {
         return Err(ApiError::forbidden("no-tokens", RECORDS_NEED_TOKEN));

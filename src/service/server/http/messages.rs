@@ -4,7 +4,7 @@ use axum::{Json, http::StatusCode};
 use serde::Deserialize;
 
 use super::{
-    access::{Authorized, require_token},
+    access::Authorized,
     error::{ApiError, ApiResult},
     extract::Query,
     inboxes::Items,
@@ -55,7 +55,7 @@ impl MessageQuery {
 
 /// Finds a message in one inbox or in all inboxes. Pass `key` once for each message key column.
 #[utoipa::path(
-    get, path = "/v1/messages", security(("token" = [])),
+    get, path = "/v1/messages",
     params(("key" = Vec<String>, Query), ("inbox" = Option<String>, Query)),
     responses((status = 200, body = Items<Message>))
 )]
@@ -63,7 +63,6 @@ pub(super) async fn find_message(
     database: Authorized,
     Query(query): Query<MessageQuery>,
 ) -> ApiResult<Json<Items<Message>>> {
-    require_token(&database)?;
     let context = database.context_for(query.inbox()?);
     let key = query.key();
     let items = database.execute(message::find(&context, &key)).await?;

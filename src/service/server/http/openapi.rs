@@ -10,7 +10,7 @@ use utoipa::{
     },
 };
 
-use super::error::ApiError;
+use super::{access::Readers, error::ApiError};
 
 const TOKEN_SCHEME: &str = "token";
 
@@ -39,18 +39,19 @@ pub(super) fn complete(mut document: OpenApi, without_token: OpenApi) -> OpenApi
     document
 }
 
-/// Requires a bearer token for each operation. For reading it is optional, because none may be
-/// configured, unless the handler declares it.
+/// Requires a bearer token for each operation. It is optional where localhost may read without one.
 fn declare_token(document: &mut OpenApi) {
     let bearer = SecurityScheme::Http(Http::new(HttpAuthScheme::Bearer));
     let components = document.components.get_or_insert_default();
     components.add_security_scheme(TOKEN_SCHEME, bearer);
 
     let token = SecurityRequirement::new(TOKEN_SCHEME, Vec::<String>::new());
-    let paths = document.paths.paths.values_mut();
-    for read in paths.filter_map(|path| path.get.as_mut()) {
-        let optional = || vec![token.clone(), SecurityRequirement::default()];
-        read.security.get_or_insert_with(optional);
+    for (path, operations) in &mut document.paths.paths {
+        if let Some(read) = &mut operations.get
+            && Readers::of(path) == Readers::LocalhostOrToken
+        {
+            read.security = Some(vec![token.clone(), SecurityRequirement::default()]);
+        }
     }
     for operation in operations_mut(document) {
         operation

@@ -4,9 +4,9 @@ use std::{sync::Arc, time::Duration};
 
 use axum::{
     Extension, Json, Router,
-    extract::DefaultBodyLimit,
+    extract::{DefaultBodyLimit, Request},
     http::{StatusCode, header},
-    middleware,
+    middleware::{self, Next},
     response::{IntoResponse, Redirect, Response},
     routing::{get, options},
 };
@@ -21,7 +21,7 @@ use utoipa_axum::{
 };
 
 use super::{
-    access::{self, Access},
+    access::{self, Access, Readers},
     error::ApiError,
     healthz, inboxes, messages, openapi, runs, shutdown, unknown_input, views,
 };
@@ -168,27 +168,44 @@ fn nest_databases(mut root: Router, databases: &Databases, database_routes: Rout
     root
 }
 
-/// Requires a token for the routes in `protected`, and adds the only routes that need none: probes,
-/// metrics, static files and the OpenAPI document.
+/// Adds the probes, the static files and the OpenAPI document to `routes`, and puts them all behind
+/// the access control.
 fn with_access_control(
-    protected: Router,
+    routes: Router,
     document: &OpenApi,
     access: &Arc<Access>,
     not_found_detail: &'static str,
 ) -> Router {
     let document = Json(Arc::new(document.clone()));
-    let access_control =
+    let authorization =
         middleware::from_fn_with_state(Arc::clone(access), access::require_authorization);
 
-    // A layer applies only to the routes that were added before it.
-    protected
-        .layer(access_control)
+    // A layer applies only to the routes that were added before it, and the last layer runs first.
+    routes
         .merge(probe_router())
         .route("/page.css", get(views::style))
         .route("/page.js", get(views::script))
         .route("/openapi.json", get(async || document))
+        .layer(middleware::from_fn(keep_anonymous_to_listed_routes))
+        .layer(authorization)
         .fallback(async move || ApiError::not_found(not_found_detail))
         .method_not_allowed_fallback(method_not_allowed)
+}
+
+/// Middleware that refuses a local client without a token, unless the route is listed for it.
+async fn keep_anonymous_to_listed_routes(
+    Extension(databases): Extension<Databases>,
+    request: Request,
+    next: Next,
+) -> Response {
+    // A client has the same rights in every database.
+    let database = &databases[0];
+    let path = request.uri().path();
+    match (Readers::of(path), access::require_token(database)) {
+        (Readers::Token, Err(error)) if path.starts_with("/v1/") => error.into_response(),
+        (Readers::Token, Err(error)) => views::refusal(database, error).await.into_response(),
+        _ => next.run(request).await,
+    }
 }
 
 async fn method_not_allowed() -> ApiError {

@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 use utoipa::{IntoParams, ToSchema};
 
 use super::{
-    access::{Authorized, require_token},
+    access::Authorized,
     error::{ApiError, ApiResult},
     extract::{Body, Path, Query, ReasonQuery, RequestBody},
     inboxes::Items,
@@ -63,11 +63,10 @@ pub(super) async fn plan(
 
 /// Lists the last 50 maintenance runs that had something to do, newest first.
 #[utoipa::path(
-    get, path = "/v1/runs", security(("token" = [])),
+    get, path = "/v1/runs",
     responses((status = 200, body = Items<RunRecord>))
 )]
 pub(super) async fn runs(database: Authorized) -> ApiResult<Json<Items<RunRecord>>> {
-    require_token(&database)?;
     let items = database.execute(history::runs(&database.context)).await?;
     Ok(Json(Items { items }))
 }
@@ -136,14 +135,13 @@ pub(super) struct ById {
 
 /// Returns one maintenance run with its steps.
 #[utoipa::path(
-    get, path = "/v1/runs/{id}", params(("id" = i64, Path)), security(("token" = [])),
+    get, path = "/v1/runs/{id}", params(("id" = i64, Path)),
     responses((status = 200, body = RunRecord))
 )]
 pub(super) async fn read_run(
     database: Authorized,
     Path(ById { id }): Path<ById>,
 ) -> ApiResult<Json<RunRecord>> {
-    require_token(&database)?;
     let run = database
         .execute(history::run(&database.context, id))
         .await?;
@@ -217,14 +215,13 @@ pub(super) struct EventQuery {
 
 /// Lists past problems, repairs, maintenance runs, policy changes and commands, newest first.
 #[utoipa::path(
-    get, path = "/v1/events", params(EventQuery), security(("token" = [])),
+    get, path = "/v1/events", params(EventQuery),
     responses((status = 200, body = Events))
 )]
 pub(super) async fn events(
     database: Authorized,
     Query(EventQuery { inbox, before }): Query<EventQuery>,
 ) -> ApiResult<Json<Events>> {
-    require_token(&database)?;
     let context = database.context_for(inbox);
     let items = database
         .execute(history::events(&context, before, EVENTS_PER_PAGE.into()))

@@ -132,6 +132,12 @@ async fn run_page(
     Ok(RunPage { frame, run })
 }
 
+/// The page that tells a client why it may not see the one that it has asked for.
+pub(super) async fn refusal(database: &ManagedDatabase, error: ApiError) -> ApiResult<Response> {
+    let frame = load_frame(database).await?;
+    render_page_or_error(&frame, Err::<ErrorPage<'_>, _>(error))
+}
+
 /// Collects the data that all pages share.
 async fn load_frame(database: &ManagedDatabase) -> ApiResult<Frame> {
     Ok(Frame {

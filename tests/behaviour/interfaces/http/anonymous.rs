@@ -92,6 +92,63 @@ async fn no_response_has_a_message_or_a_forgotten_key_and_each_refusal_names_the
     }
 }
 
+/// Every route that can be read: those of the OpenAPI document, and those that the source code adds
+/// without documenting them.
+async fn all_routes(service: &Service) -> BTreeSet<String> {
+    let document = get(service, "/openapi.json").await;
+    let paths = document["paths"].as_object().unwrap().iter();
+    let reads = paths.filter(|(_, methods)| methods.get("get").is_some());
+    let mut routes = BTreeSet::from_iter(reads.map(|(path, _)| path.clone()));
+
+    let folder = concat!(env!("CARGO_MANIFEST_DIR"), "/src/service/server/http");
+    for file in std::fs::read_dir(folder).unwrap() {
+        let source = std::fs::read_to_string(file.unwrap().path()).unwrap();
+        for arguments in source.split(".route(").skip(1) {
+            if let Some(literal) = arguments.trim_start().strip_prefix('"') {
+                routes.insert(literal.split('"').next().unwrap().to_owned());
+            }
+        }
+    }
+    routes
+}
+
+#[tokio::test]
+async fn a_route_needs_a_token_unless_it_is_listed_here() {
+    let probes = ["/livez", "/readyz", "/healthz", "/metrics"];
+    let files = ["/openapi.json", "/page.css", "/page.js"];
+    let open = BTreeSet::from_iter(probes.into_iter().chain(files));
+    let local = BTreeSet::from([
+        "/",
+        "/inbox",
+        "/v1/status",
+        "/v1/plan",
+        "/v1/inboxes",
+        "/v1/inboxes/{name}",
+        "/v1/inboxes/{name}/partitions",
+        "/v1/inboxes/{name}/policy",
+    ]);
+    let scenario = Scenario::inbox().await;
+    let [without_tokens, with_token] = serve_both(&scenario).await;
+    let routes = all_routes(&with_token).await;
+    assert!(routes.contains("/history"), "{routes:?}");
+
+    for (service, host, refusal, expected) in [
+        (&with_token, "localhost", 401, &open),
+        (&without_tokens, "example.org", 403, &open),
+        (&without_tokens, "localhost", 403, &(&open | &local)),
+    ] {
+        let mut answered = BTreeSet::new();
+        for route in &routes {
+            let request = service.request("GET", &route.replace("{name}", "inbox"));
+            let response = request.header("host", host).send().await.unwrap();
+            if response.status() != refusal {
+                answered.insert(route.as_str());
+            }
+        }
+        assert_eq!(answered, *expected, "{host}, {refusal}");
+    }
+}
+
 #[tokio::test]
 async fn an_error_that_quotes_a_row_is_shown_only_with_a_token() {
     let scenario = Scenario::first_partition_due().await;
