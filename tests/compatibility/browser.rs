@@ -59,6 +59,39 @@ async fn a_browser_logs_in_with_a_token_as_its_password() {
     run_browser("login.mjs", &[&service.url, read_token, admin_token]).await;
 }
 
+#[tokio::test]
+async fn a_button_describes_its_command_and_shows_its_result_or_its_error() {
+    let scenario = Scenario::second_day().await;
+    let service = scenario.serve().await;
+    let mut help = String::new();
+    for command in ["hold", "release"] {
+        help += &scenario.ok(&[command, "--help"]).await.stdout;
+    }
+    let key = message_id(1).to_string();
+    run_browser("results.mjs", &[&service.url, &key, &help]).await;
+}
+
+#[tokio::test]
+async fn the_page_explains_a_refused_token_a_wrong_address_an_untested_inbox_and_an_outage() {
+    let scenario = Scenario::inbox().await;
+    let trigger = "create table audit (topic text check (false));
+        create function mine() returns trigger language plpgsql
+          as 'begin insert into audit default values; return null; end';
+        create trigger mine before insert on inbox execute function mine()";
+    scenario.app.execute(trigger).await;
+    let file = tempfile::NamedTempFile::new().unwrap();
+    std::fs::write(&file, ADMIN_TOKEN).unwrap();
+    let path = file.path().to_str().unwrap();
+    let config = format!(
+        "observer.interval = '300ms'\nhttp.admin_tokens = [{{ name = 'ops', file = '{path}' }}]"
+    );
+    let program = scenario.inboxd(&["serve"]).without_token();
+    let service = program.config(&config).start();
+    service.wait_for_listener().await;
+
+    run_browser("troubles.mjs", &[&service.url, &scenario.admin.url, path]).await;
+}
+
 /// `DATABASES=100` runs it at full size.
 #[tokio::test]
 async fn a_stopped_server_a_silent_one_and_a_dropped_database_delay_no_other() {

@@ -16,6 +16,7 @@ use crate::service::{
     adopt::{
         Adoption, AdoptionPlan, AdoptionRequest, Readiness, Report, Undo, Undone, step_progress,
     },
+    commands::unmanage,
     format,
     health::Snapshot,
     inbox::{PartitionBy, QualifiedName},
@@ -310,7 +311,7 @@ fn explain_undo(name: &QualifiedName, report: &Report) -> String {
 }
 
 fn explain_undone(name: &QualifiedName, undone: &Undone) -> String {
-    let saved_rows = texts::saved_rows_left(&undone.saved_rows);
+    let saved_rows = unmanage::describe_saved_rows(&undone.saved_rows);
     if !undone.has_changed {
         return format!("{name} is not an inbox, so there is no adoption to undo.{saved_rows}");
     }
@@ -327,7 +328,7 @@ fn explain_undone(name: &QualifiedName, undone: &Undone) -> String {
         text += &format!("\n  - {difference}");
     }
     if let Some(command) = &undone.adopt_again {
-        text += &texts::adopt_again(command);
+        text += &unmanage::describe_way_back(command);
     }
     text
 }

@@ -1,4 +1,5 @@
-//! The commands and flags of `inboxd`. The doc comments here are the text of `--help`.
+//! The commands and flags of `inboxd`. The doc comments here are the text of `--help`, except
+//! for what a command does that also has a button in the web UI.
 
 use std::{path::PathBuf, time::Duration};
 
@@ -6,7 +7,14 @@ use clap::{Args, Parser, Subcommand};
 
 use crate::service::{
     adopt::MAX_WATCH_LENGTH,
-    commands::partitions::DayOrTable,
+    commands::{
+        acknowledge::ACKNOWLEDGE,
+        hold::{HOLD, RELEASE},
+        message::FORGET,
+        partitions::DayOrTable,
+        pause::{PAUSE, RESUME},
+        runs::RUN,
+    },
     duration,
     inbox::{Identifier, QualifiedName, Settings},
     plan::MAX_FORECAST_DAYS,
@@ -89,15 +97,11 @@ pub(super) enum Command {
     /// If the configuration file or the environment variables have settings for an inbox, the
     /// service stores them in the policy of that inbox once after it starts.
     Serve(Serve),
-    /// Perform a single maintenance run.
-    ///
-    /// The maintenance run first stores the settings from the configuration file and the
-    /// environment variables in the policy of each inbox. It then creates missing partitions and
-    /// removes expired ones.
-    ///
-    /// The exit code is 1 if the health status is failing, if a setting could not be stored, or if
-    /// the partition for today or tomorrow is missing. Blocked consumers do not affect the exit
-    /// code, because their wait may be short.
+    #[command(about = RUN.summary, long_about = format!("{RUN} It first stores the settings from \
+        the configuration file and the environment variables in the policy of each inbox.\n\n\
+        The exit code is 1 if the health status is failing, if a setting could not be stored, or if \
+        the partition for today or tomorrow is missing. Blocked consumers do not affect the exit \
+        code, because their wait may be short."))]
     Run(Table),
     /// Show or change the policy of an inbox.
     ///
@@ -141,8 +145,8 @@ pub(super) enum Command {
     },
     /// List the partitions of each inbox.
     ///
-    /// The numbers of rows are estimates. A partition is removed by the first scheduled maintenance
-    /// run after its removal is due.
+    /// The numbers of rows are estimates. The removal dates follow from the policy, any pause, and
+    /// the schedule in the configuration, so use the same configuration as the service.
     Partitions {
         /// List only the partitions of this inbox.
         #[arg(long, value_name = "TABLE")]
@@ -163,11 +167,7 @@ pub(super) enum Command {
         #[arg(long, default_value_t = 50, value_name = "N")]
         limit: u32,
     },
-    /// Keep a partition beyond the retention period.
-    ///
-    /// This retention hold lasts until you release it. Until then, a copy of each row that leaves
-    /// the partition is kept too, as when a message is delivered again and moves to today's. If
-    /// inboxd cannot begin to save those rows, the command fails, but the partition is kept.
+    #[command(about = HOLD.summary, long_about = HOLD.to_string())]
     #[command(after_help = "Example:
   inboxd hold 2026-12-21 --reason \"audit of the December orders\"")]
     Hold {
@@ -179,20 +179,14 @@ pub(super) enum Command {
         #[arg(long, value_name = "DURATION", value_parser = parse_lock_timeout)]
         lock_timeout: Option<Duration>,
     },
-    /// Release the retention hold on a partition.
-    ///
-    /// No further rows are saved. The partition and its saved rows are removed as usual after it
-    /// has expired.
+    #[command(about = RELEASE.summary, long_about = RELEASE.to_string())]
     Release(OnDay),
-    /// Acknowledge a problem, so that it is no longer reported.
-    ///
-    /// You can acknowledge lost messages, messages that were processed twice, a policy change that
-    /// removes more data, or the warning about a publication or a unique index. If a lost message
-    /// is delivered again, it is processed a second time.
-    ///
-    /// Acknowledge a publication only if all of its readers ignore the inbox. If a reader such as
-    /// Debezium uses the rows of the inbox, follow the steps in docs/replication.md instead.
-    /// Otherwise, that reader stops receiving events for the inbox, without any error.
+    #[command(about = ACKNOWLEDGE.summary, long_about = format!("{ACKNOWLEDGE}\n\n\
+        You can acknowledge lost messages, messages that were processed twice, a policy change that \
+        removes more data, or the warning about a publication or a unique index.\n\n\
+        Acknowledge a publication only if all of its readers ignore the inbox. If a reader such as \
+        Debezium uses the rows of the inbox, follow the steps in docs/replication.md instead. \
+        Otherwise, that reader stops receiving events for the inbox, without any error."))]
     #[command(after_help = "Examples:
   inboxd acknowledge 2026-12-21 --reason \"dropped by mistake, no backup\"
   inboxd acknowledge --doubled --reason \"refunded the double payments\"
@@ -220,11 +214,9 @@ pub(super) enum Command {
     #[command(after_help = "Example:
   inboxd repair --inbox orders --reason \"moved to the new server\"")]
     Repair(Choice),
-    /// Pause maintenance for a given time.
-    ///
-    /// The pause applies to all inboxes in the database. Inserts are not affected. The command
-    /// then waits up to 10 minutes for an active maintenance run to end. The pause stays in force
-    /// if that wait fails or is interrupted.
+    #[command(about = PAUSE.summary, long_about = format!("{PAUSE}\n\n\
+        The command waits up to 10 minutes for an active maintenance run to end. The pause stays in \
+        force if that wait fails or is interrupted."))]
     #[command(after_help = "Example:
   inboxd pause --for 2h --reason \"database upgrade\"")]
     Pause {
@@ -232,7 +224,7 @@ pub(super) enum Command {
         #[arg(long = "for", value_name = "DURATION", value_parser = duration::parse)]
         length: Duration,
     },
-    /// Resume maintenance after a pause.
+    #[command(about = RESUME.summary, long_about = RESUME.to_string())]
     Resume,
     /// Show whether a message was processed, or forget it.
     ///
@@ -247,9 +239,8 @@ pub(super) enum Command {
         #[arg(value_name = "KEY", required = true, allow_negative_numbers = true)]
         key: Vec<String>,
 
-        /// Delete the message's row, so that its next delivery is processed again. Requires
-        /// `--reason`. Refuses a message in a held partition.
-        #[arg(long, requires = "reason")]
+        #[arg(long, requires = "reason", help = format!("{}. {} Requires `--reason`. Refuses a \
+            message in a held partition", FORGET.summary, FORGET.effect))]
         forget: bool,
 
         #[command(flatten)]

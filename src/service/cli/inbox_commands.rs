@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use anyhow::{Result, ensure};
 use chrono::{DateTime, TimeDelta, Utc};
-use serde_json::{Value, json};
+use serde_json::json;
 
 use super::{
     adopt_dialog,
@@ -13,14 +13,12 @@ use super::{
     print::{Output, terminal_width},
     texts,
 };
-use crate::clock;
 use crate::service::{
     commands::{
         acknowledge, history, hold, init, message,
         partitions::{self, DayOrTable},
         pause, policy, preview, repair, unmanage,
     },
-    format,
     health::{
         Snapshot,
         check::{self, Checker},
@@ -28,7 +26,7 @@ use crate::service::{
     },
     inbox::Identifier,
     inspect::UnusableTable,
-    postgres::{RunRecord, Session, Store, WaitLog, messages::Message},
+    postgres::{RunRecord, Session, Store, WaitLog},
     run::{self, Context, FinishedRun},
 };
 
@@ -111,7 +109,8 @@ async fn show_or_change_policy(context: &Context, options: &Policy) -> Result<Ou
     } else {
         vec![policy::change_one(context, &options.change).await?]
     };
-    Output::new(&policies, texts::policies(&policies))
+    let sections: Vec<String> = policies.iter().map(ToString::to_string).collect();
+    Output::new(&policies, sections.join("\n"))
 }
 
 async fn run_and_check(context: &Context) -> Result<Output> {
@@ -211,85 +210,52 @@ async fn hold_day(
     context.lock_timeout = lock_timeout.or(context.lock_timeout);
     let day = partition.resolve(context).await?;
     let hold = hold::hold(context, day).await?;
-    let json = json!({
+    let mut json = json!({
         "inbox": hold.inbox,
         "day": day,
         "adopted_table": hold.adopted_table,
         "saved_rows": hold.saving.table,
         "notes": hold.saving.notes,
     });
-    output_with_replaced_reason(json, texts::hold(&hold, day), hold.replaced_reason)
-}
-
-/// Builds the output of a hold or a pause, which names the earlier reason that it has replaced.
-fn output_with_replaced_reason(
-    mut json: Value,
-    mut text: String,
-    replaced_reason: Option<String>,
-) -> Result<Output> {
-    if let Some(reason) = replaced_reason {
-        text += &texts::replaced_reason(&reason);
-        json["replaced_reason"] = reason.into();
+    if let Some(reason) = &hold.replaced_reason {
+        json["replaced_reason"] = json!(reason);
     }
-    Output::new(&json, text)
+    Output::new(&json, hold.to_string())
 }
 
 async fn release_day(context: &Context, partition: &DayOrTable) -> Result<Output> {
     let context = &mut context.clone();
     let day = partition.resolve(context).await?;
-    let inbox = hold::release(context, day).await?;
-    let text = format!("Released the retention hold on the partition of {inbox} for {day}.");
-    Output::new(&json!({ "inbox": inbox, "day": day }), text)
+    let done = hold::release(context, day).await?;
+    Output::new(&json!({ "inbox": done.inbox, "day": day }), done.text)
 }
 
 /// Acknowledges what the flags name, or else the loss of the given days.
 async fn acknowledge(context: &Context, options: &Acknowledge) -> Result<Output> {
-    if options.doubled {
-        let inbox = acknowledge::doubled_messages(context).await?;
-        let text =
-            format!("Dismissed the warning about messages of {inbox} that were processed twice.");
-        return Output::new(&json!({ "inbox": inbox, "doubled": true }), text);
-    }
-
-    if options.clock {
-        let inbox = acknowledge::clock(context).await?;
-        let text =
-            format!("The retention period of the affected partitions of {inbox} starts now.");
-        return Output::new(&json!({ "inbox": inbox, "clock": true }), text);
-    }
-
-    if options.policy {
-        let inbox = acknowledge::policy_change(context).await?;
-        let text = format!("Dismissed the warning about the policy change of {inbox}.");
-        return Output::new(&json!({ "inbox": inbox, "policy": true }), text);
-    }
-
-    if let Some(name) = &options.publication {
-        let publication = Identifier(name.clone());
-        let inbox = acknowledge::publication(context, &publication).await?;
-        let text =
-            format!("Dismissed the warning about the publication {publication} for {inbox}.");
-        return Output::new(&json!({ "inbox": inbox, "publication": publication }), text);
-    }
-
-    if let Some(name) = &options.index {
-        let index = Identifier(name.clone());
-        let inbox = acknowledge::index(context, &index).await?;
-        let text = format!("Dismissed the warning about the index {index} of {inbox}.");
-        return Output::new(&json!({ "inbox": inbox, "index": index }), text);
-    }
-
-    let context = &mut context.clone();
-    let mut days = Vec::new();
-    for partition in &options.partitions {
-        days.push(partition.resolve(context).await?);
-    }
-    let inbox = acknowledge::lost_partitions(context, &days).await?;
-    let text = format!(
-        "Acknowledged that the messages of {} in {inbox} are lost.",
-        format::list(&days)
-    );
-    Output::new(&json!({ "inbox": inbox, "days": days }), text)
+    let (done, field, value) = if options.doubled {
+        let done = acknowledge::doubled_messages(context).await?;
+        (done, "doubled", json!(true))
+    } else if options.clock {
+        (acknowledge::clock(context).await?, "clock", json!(true))
+    } else if options.policy {
+        let done = acknowledge::policy_change(context).await?;
+        (done, "policy", json!(true))
+    } else if let Some(name) = options.publication.clone().map(Identifier) {
+        let done = acknowledge::publication(context, &name).await?;
+        (done, "publication", json!(name))
+    } else if let Some(name) = options.index.clone().map(Identifier) {
+        let done = acknowledge::index(context, &name).await?;
+        (done, "index", json!(name))
+    } else {
+        let context = &mut context.clone();
+        let mut days = Vec::new();
+        for partition in &options.partitions {
+            days.push(partition.resolve(context).await?);
+        }
+        let done = acknowledge::lost_partitions(context, &days).await?;
+        (done, "days", json!(days))
+    };
+    Output::new(&json!({ "inbox": done.inbox, field: value }), done.text)
 }
 
 /// With `--json`, standard error has only JSON lines.
@@ -317,39 +283,27 @@ async fn pause(context: &Context, length: Duration, arguments: &Arguments) -> Re
     let length = TimeDelta::from_std(length).unwrap_or(TimeDelta::MAX);
     // If the sum overflows, the end is `now`, which is refused because it is not in the future.
     let end_from_now = |now: DateTime<Utc>| now.checked_add_signed(length).unwrap_or(now);
-    let pause::Paused {
-        until,
-        replaced_reason,
-        shortened_from,
-        run_active,
-        ..
-    } = pause::pause(context, end_from_now).await?;
-    if run_active {
+    let mut paused = pause::pause(context, end_from_now).await?;
+    if paused.run_active {
         progress_printer(arguments)(
             "waiting for the active maintenance run to end, because it may still send DDL \
              statements. The pause stays in force if you interrupt this command.",
         );
         pause::wait_for_run(context).await?;
+        paused.run_active = false;
     }
 
-    let mut text = format!(
-        "Maintenance is paused until {}. Inserts are not affected.",
-        format::time(until, clock::now())
-    );
-    if let Some(end) = shortened_from {
-        text += &format!(
-            " This shortens an earlier pause, which would have lasted until {}.",
-            format::time(end, clock::now())
-        );
+    let mut json = json!({ "until": paused.until, "shortened_from": paused.shortened_from });
+    if let Some(reason) = &paused.replaced_reason {
+        json["replaced_reason"] = json!(reason);
     }
-    let json = json!({ "until": until, "shortened_from": shortened_from });
-    output_with_replaced_reason(json, text, replaced_reason)
+    Output::new(&json, paused.to_string())
 }
 
 async fn resume(context: &Context) -> Result<Output> {
     let was_paused = pause::resume(context).await?;
     let text = if was_paused {
-        "Maintenance has resumed."
+        pause::RESUMED
     } else {
         "Maintenance was not paused."
     };
@@ -363,15 +317,8 @@ async fn find_message(context: &Context, key: &[String]) -> Result<Output> {
 }
 
 async fn forget_message(context: &Context, key: &[String]) -> Result<Output> {
-    let Message { inbox, note, .. } = message::forget(context, key).await?;
-    let text = format!(
-        "Deleted the message from {inbox}. Its next delivery will be processed again.\n{}",
-        note.as_deref().unwrap_or_default()
-    );
-    Output::new(
-        &json!({ "inbox": inbox, "forgotten": key, "note": note }),
-        text,
-    )
+    let forgotten = message::forget(context, key).await?;
+    Output::new(&forgotten, forgotten.to_string())
 }
 
 /// Executes the form of `inboxd adopt` that the flags choose: dry run, cancel, undo or adoption.
@@ -425,5 +372,5 @@ async fn adopt_and_run(context: &Context, options: &Adopt) -> Result<Output> {
 
 async fn unmanage(context: &Context) -> Result<Output> {
     let unmanaged = unmanage::unmanage(context).await?;
-    Output::new(&unmanaged, texts::unmanaged(&unmanaged))
+    Output::new(&unmanaged, unmanaged.to_string())
 }

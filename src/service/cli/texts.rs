@@ -1,6 +1,6 @@
 //! Formats the results of commands as human-readable text.
 
-use std::{collections::BTreeMap, io::Write, iter::zip, net::SocketAddr};
+use std::{io::Write, iter::zip, net::SocketAddr};
 
 use chrono::{DateTime, TimeDelta, Utc};
 use tabwriter::TabWriter;
@@ -8,31 +8,24 @@ use tabwriter::TabWriter;
 use super::embedded::Embedded;
 use crate::clock;
 use crate::service::{
-    adopt::WAY_BACK,
     commands::{
-        hold::Hold,
         init::Setup,
-        policy::InboxPolicy,
+        pause,
         preview::{Plan, PlannedStep},
-        unmanage::Unmanaged,
+        runs::{describe_kept, describe_step},
     },
     format::{self, date, list, one_line, rounded, time},
     health::{InboxView, PartitionView, Problem, Snapshot, Status},
     inbox::{Day, Inbox, PartitionBy, Policy, QualifiedName},
     inspect,
+    plan::Action,
     postgres::{
         Database, Event, RunRecord, StepRecord,
         ddl::default_table::{NO_CONFLICT_TARGET, example_insert_sql},
         messages::Message,
-        store::runs::StepOutcome,
     },
     run::{Context, command::Command},
 };
-
-const KEPT: &str = "has expired, but is kept because a row matches the keep_while condition";
-
-/// The width of the column with a setting's name: the longest name, and two spaces.
-const SETTING_WIDTH: usize = 18;
 
 /// The width of the column with an event's level: that of `warning`.
 const LEVEL_WIDTH: usize = 7;
@@ -70,7 +63,7 @@ pub(super) fn inherited_policy(inbox: &Inbox, context: &Context) -> String {
         .apply_to(&Policy::default());
     // The schema is left out: inboxd may have chosen it just now, and no command can change it.
     fresh.partition_schema = inbox.policy().partition_schema.clone();
-    let rows = |policy| policy_rows(policy, inbox.partition_by);
+    let rows = |policy: &Policy| policy.rows(inbox.partition_by);
 
     let mut inherited = Vec::new();
     let mut reset = Command::for_database(&context.database)
@@ -226,84 +219,8 @@ fn health_after_run(snapshot: &Snapshot) -> String {
     health_report(snapshot, &summaries)
 }
 
-/// Formats the confirmation of `inboxd hold`.
-pub(super) fn hold(hold: &Hold, day: Day) -> String {
-    let inbox = &hold.inbox;
-    let kept = match &hold.adopted_table {
-        Some(table) => format!(
-            "The messages of {day} in {inbox} are in the adopted table {table}, so that whole \
-             table is kept until you release the retention hold."
-        ),
-        None => format!(
-            "The partition of {inbox} for {day} is kept until you release the retention hold."
-        ),
-    };
-    let mut lines = vec![match &hold.saving.table {
-        Some(table) => format!("{kept} A copy of each row that leaves it is saved in {table}."),
-        None => kept,
-    }];
-    lines.extend_from_slice(&hold.saving.notes);
-    lines.join("\n")
-}
-
-/// The line that names the earlier reason for a hold or a pause, unless it may have a password.
-pub(super) fn replaced_reason(reason: &str) -> String {
-    let marks = ["postgres://", "postgresql://", "password="];
-    let may_have_password = marks.iter().any(|mark| reason.contains(mark));
-    let shown = if may_have_password { "…" } else { reason };
-    // The reason is untrusted, and this format escapes its control characters.
-    format!("\nYour reason replaces the earlier one, which was {shown:?}.")
-}
-
-/// Formats the confirmation of `inboxd unmanage`.
-pub(super) fn unmanaged(unmanaged: &Unmanaged) -> String {
-    let mut text = format!(
-        "inboxd no longer manages {}. If your configuration file or environment variables name \
-         this table, remove those settings, and restart the service.",
-        unmanaged.inbox
-    );
-    for object in &unmanaged.dropped {
-        text += &format!("\nDropped the {} {}.", object.kind, object.name);
-    }
-    text += &saved_rows_left(&unmanaged.saved_rows);
-    if let Some(command) = &unmanaged.adopt_again {
-        text += &adopt_again(command);
-    }
-    if let Some(from) = unmanaged.inserts_fail_from {
-        text += &format!(
-            "\nWARNING Inserts will fail from {}, when the partitions are used up.\n  \
-             Before then, create further partitions yourself, or adopt the table again. \
-             {WAY_BACK}.",
-            time(from, clock::now())
-        );
-    }
-    text
-}
-
-/// The lines with which an undo and `inboxd unmanage` name the tables of saved rows that they leave.
-pub(super) fn saved_rows_left(tables: &[QualifiedName]) -> String {
-    let line = |table| {
-        format!("\nThe rows that a retention hold has saved stay in {table}, until you drop it.")
-    };
-    tables.iter().map(line).collect()
-}
-
-/// The line with which an undo and `inboxd unmanage` show how to restore the policy.
-pub(super) fn adopt_again(command: &str) -> String {
-    format!("\nTo adopt the table again with the same policy, run `{command}`.")
-}
-
 fn step_line(record: &StepRecord) -> String {
-    let step = &record.step;
-    let line = match &record.outcome {
-        StepOutcome::Done => format!("{step}: {}", step.reason),
-        StepOutcome::Failed(error) => format!("{step}: FAILED: {error}"),
-        StepOutcome::Postponed => {
-            format!("{step}: postponed, because the removal could cancel a query on a standby")
-        }
-        StepOutcome::Kept(_) => format!("{} {KEPT}", step.table()),
-    };
-    one_line(line) + "\n"
+    one_line(describe_step(record)) + "\n"
 }
 
 /// Formats the result of `inboxd status`: the problems, and a table with a row for each inbox.
@@ -433,58 +350,6 @@ fn partition_cells(partition: &PartitionView) -> [String; 7] {
     cells.map(|cell| cell.unwrap_or_else(|| "-".into()))
 }
 
-pub(super) fn policies(policies: &[InboxPolicy]) -> String {
-    let sections: Vec<String> = policies.iter().map(policy_section).collect();
-    sections.join("\n")
-}
-
-/// The name and the value of each setting of a policy.
-fn policy_rows(policy: &Policy, partition_by: PartitionBy) -> [(&'static str, String); 8] {
-    let retention = policy.retention.map_or("unknown".into(), format::duration);
-    let roles = if policy.consumer_roles.is_empty() {
-        "-".into()
-    } else {
-        let names: Vec<String> = policy
-            .consumer_roles
-            .iter()
-            .map(ToString::to_string)
-            .collect();
-        names.join(", ")
-    };
-    let keep_while = match &policy.keep_while {
-        Some(condition) => format!("`{condition}`"),
-        None => "-".into(),
-    };
-    [
-        ("retention", retention),
-        ("ahead", policy.ahead.to_string()),
-        ("removal_delay", format::duration(policy.removal_delay)),
-        ("on_expiry", policy.on_expiry.to_string()),
-        ("consumer_roles", roles),
-        ("keep_while", keep_while),
-        ("partition_by", partition_by.to_string()),
-        ("partition_schema", policy.partition_schema.to_string()),
-    ]
-}
-
-fn policy_section(shown: &InboxPolicy) -> String {
-    let inbox = one_line(&shown.inbox);
-    let mut text = match &shown.change {
-        Some(change) => format!("{inbox}: {change}\n"),
-        None => format!("{inbox}\n"),
-    };
-    for (name, value) in policy_rows(&shown.policy, shown.partition_by) {
-        text += &format!("  {name:SETTING_WIDTH$}{}\n", one_line(value));
-    }
-    if let Some(effect) = &shown.accepted_ids {
-        text += &format!("{effect}\n");
-    }
-    for warning in shown.warnings() {
-        text += &format!("WARNING {}\n", warning.replace('\n', "\n  "));
-    }
-    text
-}
-
 /// Formats the events, which arrive newest first, with the oldest at the top.
 pub(super) fn history(events: &[Event], terminal_width: Option<usize>) -> String {
     if events.is_empty() {
@@ -529,20 +394,11 @@ fn health_report(snapshot: &Snapshot, inboxes_text: &str) -> String {
     for advice in &snapshot.advice {
         text += &format!("Advice: {}\n", one_line(&advice.text));
     }
-    let mut untested: BTreeMap<&String, Vec<&QualifiedName>> = BTreeMap::new();
-    for (inbox, reason) in &snapshot.untested_reasons {
-        untested.entry(reason).or_default().push(inbox);
-    }
-    for (reason, inboxes) in untested {
-        text += &format!(
-            "inboxd has not tested whether inserts work and duplicates are detected in {}. {}\n",
-            one_line(list(&inboxes)),
-            one_line(reason)
-        );
+    for note in snapshot.untested_notes(None) {
+        text += &format!("{}\n", one_line(note));
     }
     if let Some(pause) = &snapshot.paused {
-        let until = time(pause.until, clock::now());
-        text += &format!("Maintenance is paused until {until}.");
+        text += &pause::notice(pause.until);
         // The remedy of a failing problem may be to resume at once.
         if snapshot.status != Status::Failing {
             text += &format!(" {}.", Command::default().advice_to_resume());
@@ -591,20 +447,31 @@ fn runway_text(runway: TimeDelta, now: DateTime<Utc>) -> String {
     )
 }
 
-/// Formats the planned steps under a heading for each day.
+/// Formats the planned steps under a heading for each day. Every night repeats the routine of the
+/// first, so later days list only their removals.
 pub(super) fn plan(plan: &Plan) -> String {
-    let is_same_day =
-        |a: &PlannedStep, b: &PlannedStep| Day::containing(a.at) == Day::containing(b.at);
     let mut text = String::new();
     if let Some(pause) = &plan.paused {
-        text += &format!(
-            "Maintenance is paused until {}. This is what would happen if you resumed it now.\n",
-            time(pause.until, clock::now())
-        );
+        text += &pause::notice(pause.until);
+        text += " This plan begins when the pause ends.\n";
     }
-    for steps_of_day in plan.steps.chunk_by(is_same_day) {
+
+    let routine_from = Day::containing(plan.from).plus(2).start();
+    let (listed, routine): (Vec<&PlannedStep>, Vec<_>) = plan.steps.iter().partition(|planned| {
+        let is_removal = matches!(planned.step.action, Action::Drop(_) | Action::Keep(_));
+        planned.at < routine_from || is_removal || planned.is_kept
+    });
+    for steps_of_day in listed.chunk_by(|a, b| Day::containing(a.at) == Day::containing(b.at)) {
         text += &format!("{}\n", date(steps_of_day[0].at, clock::now()));
-        text.extend(steps_of_day.iter().map(planned_step_lines));
+        text.extend(steps_of_day.iter().copied().map(planned_step_lines));
+    }
+    if !routine.is_empty() {
+        text += &format!(
+            "From {} on, only the removals are listed. Add --json to see the nightly routine too, \
+             which has {}.\n",
+            date(routine_from, clock::now()),
+            format::count(routine.len(), "further step")
+        );
     }
     if plan.steps.is_empty() {
         text += "Nothing to do.\n";
@@ -619,7 +486,7 @@ pub(super) fn plan(plan: &Plan) -> String {
 fn planned_step_lines(planned: &PlannedStep) -> String {
     let step = &planned.step;
     if planned.is_kept {
-        return format!("  {} {KEPT}\n", one_line(step.table()));
+        return format!("  {}\n", one_line(describe_kept(step.table())));
     }
     let mut text = format!("  {}: {}\n", one_line(step), one_line(&step.reason));
     if !planned.locks.is_empty() {

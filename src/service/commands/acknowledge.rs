@@ -4,11 +4,12 @@
 
 use chrono::{DateTime, Utc};
 
+use super::wording::{Description, Done};
 use crate::clock;
 use crate::service::{
     error::{Error, Result},
     format,
-    inbox::{Day, Identifier, Inbox, Partition, QualifiedName, SavedRowsState, Stage},
+    inbox::{Day, Identifier, Inbox, Partition, SavedRowsState, Stage},
     inspect::wider_indexes,
     postgres::{
         Role, Script, Sql, Store, catalog, change_policy,
@@ -20,10 +21,16 @@ use crate::service::{
     run::Context,
 };
 
-/// Accepts the loss of these days or of their saved rows, and returns the inbox's name. A detached
-/// partition becomes an ordinary table, and so do the saved rows of one that is detached or
-/// dropped. Fails, and changes nothing, if one of the days has no loss.
-pub(crate) async fn lost_partitions(context: &Context, days: &[Day]) -> Result<QualifiedName> {
+pub(crate) const ACKNOWLEDGE: Description = Description {
+    summary: "Acknowledge a problem, so that it is no longer reported",
+    effect: "This restores nothing. If a message that its partition has lost is delivered again, \
+        it is processed a second time.",
+};
+
+/// Accepts the loss of these days or of their saved rows. A detached partition becomes an ordinary
+/// table, and so do the saved rows of one that is detached or dropped. Fails, and changes nothing,
+/// if one of the days has no loss.
+pub(crate) async fn lost_partitions(context: &Context, days: &[Day]) -> Result<Done> {
     let (mut session, inbox) = context.open_inbox().await?;
     let name = inbox.name();
     let now = catalog::server_state(&mut session).await?.now;
@@ -49,7 +56,11 @@ pub(crate) async fn lost_partitions(context: &Context, days: &[Day]) -> Result<Q
     session
         .execute(&Script::transaction(role, statements))
         .await?;
-    Ok(name.clone())
+    let text = format!(
+        "Acknowledged what {name} has lost of {}.",
+        format::list(days)
+    );
+    Ok(Done::new(name, text))
 }
 
 fn overlaps_day(partition: &Partition, day: Day) -> bool {
@@ -89,11 +100,8 @@ fn forget_loss_sql(inbox: &Inbox, lost: &Partition, now: DateTime<Utc>) -> Resul
     Ok(statements)
 }
 
-/// Stops the warning about a publication, and returns the inbox's name.
-pub(crate) async fn publication(
-    context: &Context,
-    publication: &Identifier,
-) -> Result<QualifiedName> {
+/// Stops the warning about a publication.
+pub(crate) async fn publication(context: &Context, publication: &Identifier) -> Result<Done> {
     let (mut session, Inbox { parent, .. }) = context.open_inbox().await?;
     let name = &parent.name;
     let is_published = parent
@@ -117,11 +125,12 @@ pub(crate) async fn publication(
         ),
     ];
     session.execute_as(&parent.owner, statements).await?;
-    Ok(parent.name)
+    let text = format!("Dismissed the warning about the publication {publication} for {name}.");
+    Ok(Done::new(name, text))
 }
 
-/// Stops the warning that an index has not changed the message key, and returns the inbox's name.
-pub(crate) async fn index(context: &Context, index: &Identifier) -> Result<QualifiedName> {
+/// Stops the warning that an index has not changed the message key.
+pub(crate) async fn index(context: &Context, index: &Identifier) -> Result<Done> {
     let (mut session, inbox) = context.open_inbox().await?;
     let name = inbox.name();
     if !wider_indexes(&inbox).contains(&index) {
@@ -142,12 +151,13 @@ pub(crate) async fn index(context: &Context, index: &Identifier) -> Result<Quali
         ),
     ];
     session.execute_as(&inbox.parent.owner, statements).await?;
-    Ok(name.clone())
+    let text = format!("Dismissed the warning about the index {index} of {name}.");
+    Ok(Done::new(name, text))
 }
 
-/// Ends the warning that a change of the policy lets more data go, and returns the inbox's name.
+/// Ends the warning that a change of the policy lets more data go.
 /// The removal delay still applies.
-pub(crate) async fn policy_change(context: &Context) -> Result<QualifiedName> {
+pub(crate) async fn policy_change(context: &Context) -> Result<Done> {
     let (mut session, inbox) = context.open_inbox().await?;
     let name = inbox.name();
     let has_warning = !inbox.safeguards_given_up().is_empty();
@@ -165,12 +175,13 @@ pub(crate) async fn policy_change(context: &Context) -> Result<QualifiedName> {
         context.event_sql(Some(name), text),
     ];
     session.execute_as(&inbox.parent.owner, statements).await?;
-    Ok(name.clone())
+    let text = format!("Dismissed the warning about the policy change of {name}.");
+    Ok(Done::new(name, text))
 }
 
 /// Ends the warning about doubled messages, or about a count of them that has failed. No row of the
-/// inbox changes. Returns the inbox's name.
-pub(crate) async fn doubled_messages(context: &Context) -> Result<QualifiedName> {
+/// inbox changes.
+pub(crate) async fn doubled_messages(context: &Context) -> Result<Done> {
     let (mut session, inbox) = context.open_inbox().await?;
     let name = inbox.name();
     let mut store = Store::open(&mut session).await?;
@@ -198,12 +209,12 @@ pub(crate) async fn doubled_messages(context: &Context) -> Result<QualifiedName>
     }
 
     store.write(statements).await?;
-    Ok(name.clone())
+    let text = format!("Dismissed the warning about messages of {name} that were processed twice.");
+    Ok(Done::new(name, text))
 }
 
-/// Starts the retention of the partitions that a wrong clock has closed in the future. Returns the
-/// inbox's name.
-pub(crate) async fn clock(context: &Context) -> Result<QualifiedName> {
+/// Starts the retention of the partitions that a wrong clock has closed in the future.
+pub(crate) async fn clock(context: &Context) -> Result<Done> {
     let mut session = context.database.connect().await?;
     // Runs change the guard's state too.
     run_lock::acquire(&mut session).await?;
@@ -237,5 +248,6 @@ pub(crate) async fn clock(context: &Context) -> Result<QualifiedName> {
     let text = format!("acknowledge that a wrong clock has closed partitions of {name}");
     statements.push(context.event_sql(Some(name), text));
     session.execute_as(&inbox.parent.owner, statements).await?;
-    Ok(name.clone())
+    let text = format!("The retention period of the affected partitions of {name} starts now.");
+    Ok(Done::new(name, text))
 }

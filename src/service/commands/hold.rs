@@ -7,8 +7,11 @@
 //! The trigger that saves the partition's rows needs a stronger lock. If `hold` cannot add it, the
 //! command fails, although the partition is kept. `release` needs no such lock.
 
+use std::fmt;
+
 use chrono::{DateTime, Utc};
 
+use super::wording::{Description, Done, write_replaced_reason};
 use crate::service::{
     error::{Error, ErrorKind, Result},
     inbox::{Bound, Day, Inbox, Partition, PartitionMarker, QualifiedName},
@@ -23,18 +26,55 @@ use crate::service::{
     run::{Context, command::Command},
 };
 
+pub(crate) const HOLD: Description = Description {
+    summary: "Keep a partition beyond the retention period",
+    effect: "This retention hold lasts until you release it. Until then, a copy of each row that \
+        leaves the partition is kept too, as when a message is delivered again and moves to \
+        today's. If inboxd cannot begin to save those rows, the command fails, but the partition \
+        is kept.",
+};
+
+pub(crate) const RELEASE: Description = Description {
+    summary: "Release the retention hold on a partition",
+    effect: "No further rows are saved. The partition and its saved rows are removed as usual \
+        after it has expired, and the removal delay has passed.",
+};
+
 /// An adopted table has no first day, and nothing records the age of its rows. A day that is older
 /// than the longest retention, 10 years, is taken for a mistake.
 const MAX_AGE_DAYS: i64 = 3660;
 
 pub(crate) struct Hold {
     pub(crate) inbox: QualifiedName,
+    day: Day,
     /// The adopted table, if the day is part of it. The hold then keeps all of that table.
     pub(crate) adopted_table: Option<QualifiedName>,
     pub(crate) reason: String,
     /// The reason of an earlier hold on the day, if the new reason has replaced it.
     pub(crate) replaced_reason: Option<String>,
     pub(crate) saving: Saving,
+}
+
+impl fmt::Display for Hold {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Self { inbox, day, .. } = self;
+        match &self.adopted_table {
+            Some(table) => write!(
+                f,
+                "The messages of {day} in {inbox} are in the adopted table {table}, so that whole \
+                 table"
+            )?,
+            None => write!(f, "The partition of {inbox} for {day}")?,
+        }
+        write!(f, " is kept until you release the retention hold.")?;
+        if let Some(table) = &self.saving.table {
+            write!(f, " A copy of each row that leaves it is saved in {table}.")?;
+        }
+        for note in &self.saving.notes {
+            write!(f, "\n{note}")?;
+        }
+        write_replaced_reason(f, self.replaced_reason.as_deref())
+    }
 }
 
 /// What becomes of the rows that leave a held day.
@@ -56,6 +96,7 @@ pub(crate) async fn hold(context: &Context, day: Day) -> Result<Hold> {
     let mut statements = Vec::new();
     let mut hold = Hold {
         inbox: name.clone(),
+        day,
         adopted_table: None,
         reason: String::new(),
         replaced_reason: None,
@@ -91,7 +132,8 @@ pub(crate) async fn hold(context: &Context, day: Day) -> Result<Hold> {
     Ok(hold)
 }
 
-/// Creates the table and the trigger for each partition of a held day that lacks them.
+/// Creates the table and the trigger for each partition of a held day that lacks them. The hold is
+/// stored already, so no error here is of a kind that blames the request.
 async fn begin_saving(context: &Context, session: &mut Session, day: Day) -> Result<Saving> {
     let observation = context.observe(session).await?;
     let is_paused = observation.pause.is_some();
@@ -113,13 +155,13 @@ async fn begin_saving(context: &Context, session: &mut Session, day: Day) -> Res
         }
         if inbox.parent.objects.is_none() {
             let hint = format!("Run {} to see how to restore them", inboxd.with("status"));
-            return Err(Error::invalid("the inbox has lost its triggers").with_hint(hint));
+            return Err(Error::refused("the inbox has lost its triggers", hint));
         }
         // Such a pause protects a subscriber, which would stop at the first row of a new table.
         if is_paused && partition.saved_rows.is_none() && inspect::publishes_new_tables(&inbox) {
             let cause = "maintenance is paused, and a publication would include the new table";
             let hint = format!("{}, and then repeat the hold", inboxd.advice_to_resume());
-            return Err(Error::invalid(cause).with_hint(hint));
+            return Err(Error::refused(cause, hint));
         }
 
         let note = steps::describe_unsaved_rows(session, partition).await?;
@@ -138,8 +180,8 @@ async fn begin_saving(context: &Context, session: &mut Session, day: Day) -> Res
 }
 
 /// Ends the hold on a day, and restarts its `removal_delay`. Rows are no longer saved, and those
-/// that were stay as long as the partition. Returns the name of the inbox.
-pub(crate) async fn release(context: &Context, day: Day) -> Result<QualifiedName> {
+/// that were stay as long as the partition.
+pub(crate) async fn release(context: &Context, day: Day) -> Result<Done> {
     let (mut session, inbox) = context.open_inbox().await?;
     let name = inbox.name();
     let now = catalog::server_state(&mut session).await?.now;
@@ -181,7 +223,8 @@ pub(crate) async fn release(context: &Context, day: Day) -> Result<QualifiedName
             tracing::warn!("the next maintenance run completes the release: {error}");
         }
     }
-    Ok(name.clone())
+    let text = format!("Released the retention hold on the partition of {name} for {day}.");
+    Ok(Done::new(name, text))
 }
 
 /// Refuses a day that is too old to be in the adopted table.

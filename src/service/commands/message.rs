@@ -2,10 +2,12 @@
 //!
 //! The operator identifies the message by one value for each key column, in the key's order.
 
-use std::{collections::BTreeMap, iter::zip};
+use std::{collections::BTreeMap, fmt, iter::zip};
 
+use serde::Serialize;
 use uuid::{Uuid, fmt::Hyphenated};
 
+use super::wording::Description;
 use crate::consumer::MessageId;
 use crate::service::{
     error::{Error, ErrorKind, Result},
@@ -16,6 +18,12 @@ use crate::service::{
         messages::{self, Deletion, Message},
     },
     run::{Context, command::Command},
+};
+
+pub(crate) const FORGET: Description = Description {
+    summary: "Delete the message from its inbox",
+    effect: "Its next delivery is then processed again. Every row of the message is deleted, as \
+        are the copies that a released retention hold has saved.",
 };
 
 const FOUND_BY_HASH: &str = "The id is not a UUID, so inboxd has looked up its hash, which is what \
@@ -30,21 +38,55 @@ struct Found {
     inbox: Inbox,
     /// The key as it is stored.
     key: Vec<String>,
-    message: Message,
+    /// There is at least one.
+    rows: Vec<Message>,
 }
 
-/// Returns the message from each inbox that contains it. Fails if no inbox does.
+/// A message that has been deleted.
+#[derive(Serialize)]
+pub(crate) struct Forgotten {
+    inbox: QualifiedName,
+    #[serde(rename = "forgotten")]
+    key: Vec<String>,
+    rows: usize,
+    note: Option<String>,
+}
+
+impl fmt::Display for Forgotten {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "Deleted the message from {}", self.inbox)?;
+        if self.rows > 1 {
+            write!(f, ", where it had {} rows", self.rows)?;
+        }
+        write!(f, ". Its next delivery will be processed again.")?;
+        match &self.note {
+            Some(note) => write!(f, "\n{note}"),
+            None => Ok(()),
+        }
+    }
+}
+
+/// Returns the message's rows from each inbox that contains it. Fails if no inbox does.
 pub(crate) async fn find(context: &Context, key: &[String]) -> Result<Vec<Message>> {
     let mut session = context.database.connect().await?;
     let found = search_inboxes(&mut session, context, key).await?;
-    Ok(found.into_iter().map(|found| found.message).collect())
+    Ok(found.into_iter().flat_map(|found| found.rows).collect())
 }
 
-/// Deletes the message and its saved copies, and returns it. Fails unless exactly one inbox has the
-/// message, if it or a copy is held, or if a transaction is processing it.
-pub(crate) async fn forget(context: &Context, key: &[String]) -> Result<Message> {
+/// Fails with the error with which [`forget`] would refuse the message. It changes nothing.
+pub(crate) async fn check_forgettable(context: &Context, key: &[String]) -> Result<()> {
     let mut session = context.database.connect().await?;
-    let mut found = search_inboxes(&mut session, context, key).await?;
+    find_forgettable(&mut session, context, key).await.map(drop)
+}
+
+/// Returns the message, and the tables that have a saved copy of it. Fails unless exactly one inbox
+/// has the message, or if one of its rows or copies is held.
+async fn find_forgettable(
+    session: &mut Session,
+    context: &Context,
+    key: &[String],
+) -> Result<(Found, Vec<SavedRows>)> {
+    let mut found = search_inboxes(session, context, key).await?;
     if found.len() > 1 {
         let names: Vec<_> = found.iter().map(|found| found.inbox.name()).collect();
         return Err(Error::invalid(format!(
@@ -53,26 +95,32 @@ pub(crate) async fn forget(context: &Context, key: &[String]) -> Result<Message>
         )));
     }
 
-    let Found {
-        inbox,
-        key: stored_key,
-        message,
-    } = found.remove(0);
-    let copies = messages::find_saved_copies(&mut session, &inbox, &stored_key).await?;
-    refuse_held_message(context, &inbox, &message, &copies)?;
+    let found = found.remove(0);
+    let copies = messages::find_saved_copies(session, &found.inbox, &found.key).await?;
+    for row in &found.rows {
+        refuse_held_message(context, &found.inbox, row, &copies)?;
+    }
+    Ok((found, copies))
+}
+
+/// Deletes the message and its saved copies. Fails if a transaction is processing it.
+pub(crate) async fn forget(context: &Context, key: &[String]) -> Result<Forgotten> {
+    if context.audit.reason.is_none() {
+        return Err(Error::invalid("a reason is required to delete a message"));
+    }
+    let mut session = context.database.connect().await?;
+    let (found, copies) = find_forgettable(&mut session, context, key).await?;
+    let inbox = &found.inbox;
     let name = inbox.name();
     let description = format!("forget {name} {}", format::tuple(key));
     let event = Event::new(EventKind::Command, Some(name), description).by(&context.audit);
-    match messages::delete(
-        &mut session,
-        &inbox,
-        &stored_key,
-        &copies,
-        event.insert_sql(),
-    )
-    .await?
-    {
-        Deletion::Deleted => Ok(message),
+    match messages::delete(&mut session, inbox, &found.key, &copies, event.insert_sql()).await? {
+        Deletion::Deleted => Ok(Forgotten {
+            inbox: name.clone(),
+            key: key.to_vec(),
+            rows: found.rows.len(),
+            note: found.rows[0].note.clone(),
+        }),
         Deletion::NotFound => Err(Error::not_found(UNKNOWN_MESSAGE)),
         Deletion::InProgress => Err(Error::new(
             ErrorKind::InProgress,
@@ -128,11 +176,7 @@ async fn search_inboxes(
     let mut searched = BTreeMap::<_, Vec<_>>::new();
     for inbox in inboxes {
         match search_inbox(session, &inbox, key).await? {
-            Search::Found(key, message) => found.push(Found {
-                inbox,
-                key,
-                message,
-            }),
+            Search::Found(key, rows) => found.push(Found { inbox, key, rows }),
             Search::NotFound => {
                 caveats.extend(explain_rejection(&inbox, key));
                 let from = inbox.remembers_from(now);
@@ -237,7 +281,7 @@ fn explain_mismatch(inbox: &Inbox, values: &[String]) -> String {
 }
 
 enum Search {
-    Found(Vec<String>, Message),
+    Found(Vec<String>, Vec<Message>),
     NotFound,
     /// The number or the types of the values do not fit the inbox's key.
     KeyMismatch,
@@ -261,10 +305,12 @@ async fn search_inbox(session: &mut Session, inbox: &Inbox, key: &[String]) -> R
     let hashed = convert_non_uuids(inbox, key, |id| MessageId::uuid_of(id).to_string());
     if inbox.partition_by == PartitionBy::InboxDay
         && hashed != key
-        && let Search::Found(key, mut message) = search_key(session, inbox, &hashed).await?
+        && let Search::Found(key, mut rows) = search_key(session, inbox, &hashed).await?
     {
-        message.note = Some(FOUND_BY_HASH.into());
-        return Ok(Search::Found(key, message));
+        for row in &mut rows {
+            row.note = Some(FOUND_BY_HASH.into());
+        }
+        return Ok(Search::Found(key, rows));
     }
 
     let trimmed = convert_non_uuids(inbox, key, |id| id.trim().into());
@@ -289,8 +335,8 @@ fn convert_non_uuids(inbox: &Inbox, key: &[String], convert: fn(&str) -> String)
 
 async fn search_key(session: &mut Session, inbox: &Inbox, key: &[String]) -> Result<Search> {
     match messages::find(session, inbox, key).await {
-        Ok(Some(message)) => Ok(Search::Found(key.to_vec(), message)),
-        Ok(None) => Ok(Search::NotFound),
+        Ok(rows) if rows.is_empty() => Ok(Search::NotFound),
+        Ok(rows) => Ok(Search::Found(key.to_vec(), rows)),
         // The server could not convert a value to the type of its key column.
         Err(error) if error.kind == ErrorKind::InvalidData => Ok(Search::KeyMismatch),
         Err(error) => Err(error),

@@ -10,4 +10,6 @@ pub(crate) mod pause;
 pub(crate) mod policy;
 pub(crate) mod preview;
 pub(crate) mod repair;
+pub(crate) mod runs;
 pub(crate) mod unmanage;
+pub(crate) mod wording;

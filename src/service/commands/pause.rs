@@ -1,9 +1,13 @@
 //! `inboxd pause` and `resume`. A pause must end before any UUIDv7 inbox runs out of partitions.
 
+use std::fmt;
+
 use chrono::{DateTime, TimeDelta, Utc};
 use serde::Serialize;
 use utoipa::ToSchema;
 
+use super::wording::{Description, write_replaced_reason};
+use crate::clock;
 use crate::service::{
     error::{Error, Result},
     format,
@@ -14,6 +18,20 @@ use crate::service::{
     },
     run::{Context, Observation},
 };
+
+pub(crate) const PAUSE: Description = Description {
+    summary: "Pause maintenance for a given time",
+    effect: "The pause applies to all inboxes in the database, and replaces any earlier pause. \
+        Inserts are not affected, but inboxd neither creates nor removes partitions, and makes no \
+        automatic repairs.",
+};
+
+pub(crate) const RESUME: Description = Description {
+    summary: "Resume maintenance after a pause",
+    effect: "inboxd then takes the steps that the pause has held back, including removals.",
+};
+
+pub(crate) const RESUMED: &str = "Maintenance has resumed.";
 
 const MAX_PAUSE: TimeDelta = TimeDelta::days(366);
 
@@ -31,6 +49,32 @@ pub(crate) struct Paused {
     /// Whether a maintenance run is still active, and may send DDL statements until it ends. To
     /// wait for its end, repeat the request until this is false.
     pub(crate) run_active: bool,
+}
+
+impl fmt::Display for Paused {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{} Inserts are not affected.", notice(self.until))?;
+        if let Some(end) = self.shortened_from {
+            write!(
+                f,
+                " This shortens an earlier pause, which would have lasted until {}.",
+                format::time(end, clock::now())
+            )?;
+        }
+        if self.run_active {
+            write!(
+                f,
+                " A run is still active, and may make changes until it ends."
+            )?;
+        }
+        write_replaced_reason(f, self.replaced_reason.as_deref())
+    }
+}
+
+/// The sentence that announces a pause.
+pub(crate) fn notice(until: DateTime<Utc>) -> String {
+    let until = format::time(until, clock::now());
+    format!("Maintenance is paused until {until}.")
 }
 
 /// Pauses maintenance, without waiting for an active run. `end_from_now` computes the end of the

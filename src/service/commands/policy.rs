@@ -1,6 +1,6 @@
 //! `inboxd policy` and `/v1/inboxes/{name}/policy`: show or change the stored policy.
 
-use std::cmp::Ordering;
+use std::{cmp::Ordering, fmt};
 
 use chrono::{DateTime, Utc};
 use serde::Serialize;
@@ -8,7 +8,7 @@ use serde::Serialize;
 use crate::clock;
 use crate::service::{
     error::{Error, Result},
-    format,
+    format::{self, one_line},
     inbox::{
         Inbox, InvalidSetting, Partition, PartitionBy, Policy, QualifiedName, Scope, Settings,
     },
@@ -16,6 +16,9 @@ use crate::service::{
     postgres::{Session, change_policy},
     run::{Context, Observation, command::Command},
 };
+
+/// The width of the column with a setting's name: the longest name, and two spaces.
+const SETTING_WIDTH: usize = 18;
 
 /// The policy of one inbox, after the command.
 #[derive(Debug, Serialize)]
@@ -62,6 +65,26 @@ impl InboxPolicy {
         warnings.extend(self.former_roles_warning.clone());
         warnings.extend(self.pending_change.as_deref().map(override_warning));
         warnings
+    }
+}
+
+impl fmt::Display for InboxPolicy {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let inbox = one_line(&self.inbox);
+        match &self.change {
+            Some(change) => writeln!(f, "{inbox}: {change}")?,
+            None => writeln!(f, "{inbox}")?,
+        }
+        for (name, value) in self.policy.rows(self.partition_by) {
+            writeln!(f, "  {name:SETTING_WIDTH$}{}", one_line(value))?;
+        }
+        if let Some(effect) = &self.accepted_ids {
+            writeln!(f, "{effect}")?;
+        }
+        for warning in self.warnings() {
+            writeln!(f, "WARNING {}", warning.replace('\n', "\n  "))?;
+        }
+        Ok(())
     }
 }
 

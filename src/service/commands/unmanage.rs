@@ -4,12 +4,14 @@
 //! The command also gives up a table that only looks like an inbox, or the former name of a renamed
 //! inbox. If the inbox was dropped, it drops the objects that the inbox has left.
 
+use std::fmt;
+
 use chrono::{DateTime, Utc};
 use serde::Serialize;
 
 use crate::clock;
 use crate::service::{
-    adopt::adopt_again,
+    adopt::{WAY_BACK, adopt_again},
     error::{Error, Result},
     format,
     inbox::{Inbox, Parent, QualifiedName, SavedRows, Stage},
@@ -37,6 +39,47 @@ pub(crate) struct Unmanaged {
     pub(crate) dropped: Vec<Leftover>,
     /// The tables with the rows that retention holds have saved. They stay.
     pub(crate) saved_rows: Vec<QualifiedName>,
+}
+
+impl fmt::Display for Unmanaged {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(
+            f,
+            "inboxd no longer manages {}. If your configuration file or environment variables name \
+             this table, remove those settings, and restart the service.",
+            self.inbox
+        )?;
+        for object in &self.dropped {
+            write!(f, "\nDropped the {} {}.", object.kind, object.name)?;
+        }
+        f.write_str(&describe_saved_rows(&self.saved_rows))?;
+        if let Some(command) = &self.adopt_again {
+            f.write_str(&describe_way_back(command))?;
+        }
+        if let Some(from) = self.inserts_fail_from {
+            write!(
+                f,
+                "\nWARNING Inserts will fail from {}, when the partitions are used up.\n  \
+                 Before then, create further partitions yourself, or adopt the table again. \
+                 {WAY_BACK}.",
+                format::time(from, clock::now())
+            )?;
+        }
+        Ok(())
+    }
+}
+
+/// The lines with which this command and an undo name the tables of saved rows that they leave.
+pub(crate) fn describe_saved_rows(tables: &[QualifiedName]) -> String {
+    let line = |table| {
+        format!("\nThe rows that a retention hold has saved stay in {table}, until you drop it.")
+    };
+    tables.iter().map(line).collect()
+}
+
+/// The line with which this command and an undo show how to restore the policy.
+pub(crate) fn describe_way_back(command: &str) -> String {
+    format!("\nTo adopt the table again with the same policy, run `{command}`.")
 }
 
 /// Removes inboxd's comments and its record of the inbox, even if the table is gone. Fails while an

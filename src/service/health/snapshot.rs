@@ -9,6 +9,7 @@ use utoipa::ToSchema;
 use super::{InboxView, Problem, ProblemKind, Status, blockages, problem};
 use crate::clock;
 use crate::service::{
+    format,
     history::{Coverage, SeenProblems},
     inbox::{Advice, QualifiedName, Scope},
     postgres::{Event, Pause, RunRecord},
@@ -101,6 +102,24 @@ impl Snapshot {
             except.extend(keys);
         }
         seen
+    }
+
+    /// Says why inboxes are untested, with one text for each reason. `None` selects all inboxes.
+    pub(crate) fn untested_notes(&self, only: Option<&QualifiedName>) -> Vec<String> {
+        let mut by_reason: BTreeMap<&String, Vec<&QualifiedName>> = BTreeMap::new();
+        for (inbox, reason) in &self.untested_reasons {
+            if only.is_none_or(|name| name == inbox) {
+                by_reason.entry(reason).or_default().push(inbox);
+            }
+        }
+        let note = |(reason, inboxes): (&String, Vec<_>)| {
+            format!(
+                "inboxd has not tested whether inserts work and duplicates are detected in {}. \
+                 {reason}",
+                format::list(&inboxes)
+            )
+        };
+        by_reason.into_iter().map(note).collect()
     }
 
     /// Adds a problem of the service's runs. It replaces the warnings about overdue partitions,

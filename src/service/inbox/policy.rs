@@ -115,6 +115,35 @@ impl Policy {
         }
     }
 
+    /// The name and the value of each setting, for people to read.
+    pub(crate) fn rows(&self, partition_by: PartitionBy) -> [(&'static str, String); 8] {
+        let retention = self.retention.map_or("unknown".into(), format::duration);
+        let roles: Vec<String> = self
+            .consumer_roles
+            .iter()
+            .map(Identifier::to_string)
+            .collect();
+        let roles = if roles.is_empty() {
+            "-".into()
+        } else {
+            roles.join(", ")
+        };
+        let keep_while = match &self.keep_while {
+            Some(condition) => format!("`{condition}`"),
+            None => "-".into(),
+        };
+        [
+            ("retention", retention),
+            ("ahead", self.ahead.to_string()),
+            ("removal_delay", format::duration(self.removal_delay)),
+            ("on_expiry", self.on_expiry.to_string()),
+            ("consumer_roles", roles),
+            ("keep_while", keep_while),
+            ("partition_by", partition_by.to_string()),
+            ("partition_schema", self.partition_schema.to_string()),
+        ]
+    }
+
     /// Describes a change, such as `retention changes from 30 days to 7 days`. `None` if the two
     /// policies are equal.
     pub(crate) fn differences_from(&self, old: &Self) -> Option<String> {

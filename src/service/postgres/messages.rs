@@ -16,8 +16,8 @@ const MAX_VALUE_BYTES: u32 = 100;
 /// Columns of these types are hidden for the same reason.
 const PAYLOAD_TYPES: [&str; 4] = ["json", "jsonb", "bytea", "xml"];
 
-/// A message that is stored in an inbox.
-#[derive(Debug, Deserialize, Serialize, ToSchema)]
+/// A row of a message in an inbox. A message that was accepted twice has two.
+#[derive(Debug, Clone, Deserialize, Serialize, ToSchema)]
 pub(crate) struct Message {
     #[schema(value_type = String)]
     pub(crate) inbox: QualifiedName,
@@ -39,12 +39,13 @@ pub(crate) enum Deletion {
     InProgress,
 }
 
-/// Finds the message whose key has the values `key_texts`. The result leaves out possible payloads.
+/// Finds the rows whose key has the values `key_texts`, without possible payloads. There are several
+/// if the message was accepted more than once.
 pub(crate) async fn find(
     session: &mut Session,
     inbox: &Inbox,
     key_texts: &[String],
-) -> Result<Option<Message>> {
+) -> Result<Vec<Message>> {
     let shown: Vec<Sql> = inbox
         .parent
         .columns
@@ -55,12 +56,14 @@ pub(crate) async fn find(
     let values = key_sql::literals(&inbox.key, key_texts);
 
     let query = sql!(
-        "select {name} as inbox, {partition} as partition, (
-           select coalesce(json_object_agg(field.key, field.value), '{}')
-           from (select {shown}) as shown, json_each(to_json(shown.*)) as field
-           where octet_length(field.value::text) <= {MAX_VALUE_BYTES}
-         ) as row
-         from {inbox} as stored where {matches} limit 1",
+        "select coalesce(json_agg(found.* order by found.partition), '[]') from (
+           select {name} as inbox, {partition} as partition, (
+             select coalesce(json_object_agg(field.key, field.value), '{}')
+             from (select {shown}) as shown, json_each(to_json(shown.*)) as field
+             where octet_length(field.value::text) <= {MAX_VALUE_BYTES}
+           ) as row
+           from {inbox} as stored where {matches}
+         ) as found",
         name = inbox.name().quoted(),
         inbox = inbox.name(),
         partition = partition_name_sql(inbox),
@@ -69,7 +72,7 @@ pub(crate) async fn find(
         MAX_VALUE_BYTES,
     );
     let role = Role::owner_or_login(&inbox.parent.owner);
-    session.fetch_one(&role, query).await
+    session.fetch_value(&role, query).await
 }
 
 /// Returns the expression for the name of the partition that contains the row `stored`.

@@ -8,5 +8,7 @@ mod http;
 mod input;
 mod limits;
 mod posts;
+mod removal_dates;
+mod same_words;
 mod web_ui;
 mod wrong_database;

@@ -62,7 +62,7 @@ export async function inspect(page, name) {
 // Presses a button with the keyboard alone, and waits for the answer.
 export async function press(page, button, answer, reason) {
   await page.press(button, 'Enter');
-  if (reason) await page.keyboard.type(`${reason}\n`);
+  await page.keyboard.type(`${reason}\n`);
   await page.waitForSelector(`#message:has-text("${answer}")`);
 }
 

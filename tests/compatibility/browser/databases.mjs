@@ -23,7 +23,7 @@ try {
 
   await follow(page, 'text=All databases', '/');
   await follow(page, 'tbody a:text("shard_000")', '/databases/shard_000/');
-  await press(page, '#run', 'Maintenance run ');
+  await press(page, '#run', 'Maintenance run ', 'a test');
   await follow(page, 'tbody a', '/databases/shard_000/inbox');
 } finally {
   await browser.close();

@@ -11,7 +11,7 @@ const dialog = (password) => ({ httpCredentials: { username: 'anyone', password 
 try {
   const admin = await open(dialog(adminToken));
   assert.equal(await admin.title(), 'inboxd: healthy');
-  await press(admin, '#run', 'without any steps');
+  await press(admin, '#run', 'without any steps', 'a test');
   await follow(admin, 'tbody a', '/inbox');
   assert.equal(await admin.textContent('h1'), 'inbox');
 
@@ -20,7 +20,7 @@ try {
   assert.equal(await reader.locator('button:visible').count(), 0);
 
   const bookmark = await open({ httpCredentials: undefined }, `anyone:${adminToken}@`);
-  await press(bookmark, '#run', 'without any steps');
+  await press(bookmark, '#run', 'without any steps', 'a test');
 } finally {
   await browser.close();
 }

@@ -19,19 +19,16 @@ try {
   await loggedOut.route('**/*', (route) => route.fulfill({ status: 401, body: 'Sign in' }));
 
   const page = await open({});
-  await press(page, '#run', 'without any steps');
-  const failedRun = { id: 7, state: 'failed', steps: [], error: { message: 'the disk is full' } };
-  await page.route('**/v1/runs/*', (route) => route.fulfill({ json: failedRun }), { times: 1 });
-  await press(page, '#run', 'Maintenance run 7 failed: the disk is full');
+  await press(page, '#run', 'without any steps', 'a test');
   await press(page, '#pause', 'is paused', 'upgrade');
   await page.waitForSelector('.notice:has-text("upgrade")');
-  await press(page, '#resume', 'has resumed');
+  await press(page, '#resume', 'has resumed', 'upgraded');
 
   await page.fill('[name=key]', key);
   await follow(page, 'text=Find message', '/message');
   await page.waitForSelector('dd:has-text("2027-03-01")');
   await inspect(page, 'message');
-  await press(page, 'text=Forget…', 'was deleted from the inbox', 'replay');
+  await press(page, 'text=Forget…', 'Deleted the message', 'replay');
   await page.waitForSelector('.notice:has-text("no message with this key")');
 
   await follow(page, '.home', '/');
@@ -41,11 +38,11 @@ try {
   await inspect(page, 'overview');
 
   await follow(page, 'tbody a', '/inbox');
-  await press(page, 'tr:has-text("Mon 1 Mar") button', 'is on hold', 'audit');
+  await press(page, 'tr:has(th:has-text("Mon 1 Mar")) button', 'is kept until you release', 'audit');
   await page.waitForSelector('td:has-text("held audit")');
   await inspect(page, 'inbox');
-  await press(page, 'text=Release…', 'is released', 'done');
-  await press(page, 'text=Acknowledge…', 'is acknowledged', 'only tests');
+  await press(page, 'text=Release…', 'Released the retention hold', 'done');
+  await press(page, 'text=Acknowledge…', 'Acknowledged', 'only tests');
   await page.waitForSelector('.hero.healthy');
 
   await follow(page, 'text=history of this inbox', '/history');
@@ -60,7 +57,7 @@ try {
   }
   await inspect(page, 'history');
   await follow(page, 'li:has-text("Repaired") a', '/run');
-  await page.waitForSelector('td:has-text("repair the guard")');
+  await page.waitForSelector('li:has-text("repair the guard")');
   await inspect(page, 'run');
 
   await unanswered.waitForSelector('#message:has-text("is not responding")');

@@ -77,11 +77,11 @@ pub(crate) struct Audit {
 }
 
 impl Audit {
-    /// Creates an audit. An empty reason, as from `--reason ""`, counts as no reason.
+    /// Creates an audit. A blank reason, as from `--reason ""`, counts as no reason.
     pub(crate) fn new(actor: String, reason: Option<String>) -> Self {
         Self {
             actor,
-            reason: reason.filter(|reason| !reason.is_empty()),
+            reason: reason.filter(|reason| !reason.trim().is_empty()),
         }
     }
 

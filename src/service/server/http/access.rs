@@ -209,7 +209,8 @@ fn authorize(
         return Err(ApiError::new(
             StatusCode::UNAUTHORIZED,
             "unauthorized",
-            "The access token is missing or invalid. Send a token as `Authorization: Bearer …`",
+            "The access token is missing or invalid. Send a token as `Authorization: Bearer …`. \
+             In a browser, reload the page, and enter the token as the password, with any user name",
         ));
     };
     if is_change && !token.may_change {

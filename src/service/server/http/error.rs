@@ -1,7 +1,7 @@
 //! HTTP errors in the format of RFC 9457. Clients can rely on `type`, but the texts may change.
 
 use axum::{
-    Json,
+    Extension, Json,
     http::{StatusCode, header},
     response::{IntoResponse, Response},
 };
@@ -13,7 +13,7 @@ use crate::service::error::{Error, ErrorKind};
 pub(super) type ApiResult<T> = Result<T, ApiError>;
 
 /// The body of an error response, sent as `application/problem+json`.
-#[derive(Debug, Serialize, ToSchema)]
+#[derive(Debug, Clone, Serialize, ToSchema)]
 pub(super) struct ApiError {
     /// A stable identifier for the kind of error, such as `urn:inboxd:not-found`.
     #[serde(rename = "type")]
@@ -69,7 +69,13 @@ impl ApiError {
 impl IntoResponse for ApiError {
     fn into_response(self) -> Response {
         let content_type = [(header::CONTENT_TYPE, "application/problem+json")];
-        (self.status(), content_type, Json(self)).into_response()
+        (
+            self.status(),
+            content_type,
+            Extension(self.clone()),
+            Json(self),
+        )
+            .into_response()
     }
 }
 

@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeMap, sync::Arc};
 
-use axum::{Extension, Json, http::StatusCode};
+use axum::{Extension, Json, response::Response};
 use serde::Serialize;
 use utoipa::ToSchema;
 
@@ -10,6 +10,7 @@ use super::{
     access::Authorized,
     error::{ApiError, ApiResult},
     extract::{Body, Path, Query, ReasonQuery, RequestBody},
+    for_people::{no_content, with_text},
 };
 use crate::service::{
     commands::{
@@ -101,6 +102,9 @@ pub(super) async fn read(
     let snapshot = database.snapshot().await?;
     match snapshot.inboxes.iter().find(|inbox| inbox.name == name) {
         Some(inbox) => Ok(Json(inbox.clone())),
+        None if snapshot.stale => Err(ApiError::unavailable(format!(
+            "The database cannot be read, so it is unknown whether {name} is an inbox"
+        ))),
         None => Err(ApiError::not_found(format!(
             "There is no inbox named {name}"
         ))),
@@ -135,17 +139,19 @@ pub(super) async fn hold_day(
     database: Authorized,
     Path((name, partition)): Path<(QualifiedName, DayOrTable)>,
     Query(query): Query<ReasonQuery>,
-) -> ApiResult<Json<Hold>> {
+) -> ApiResult<Response> {
     let mut context = database.command_context(Some(name), query.reason);
     let day = database.execute(partition.resolve(&mut context)).await?;
     let hold = database
         .execute_and_refresh(hold::hold(&context, day))
         .await?;
-    Ok(Json(Hold {
+    let text = hold.to_string();
+    let body = Hold {
         reason: hold.reason,
         replaced_reason: hold.replaced_reason,
         notes: hold.saving.notes,
-    }))
+    };
+    Ok(with_text(text, Json(body)))
 }
 
 /// Releases the retention hold on a day's partition, so that it can be removed after it expires.
@@ -157,13 +163,13 @@ pub(super) async fn release_day(
     database: Authorized,
     Path((name, partition)): Path<(QualifiedName, DayOrTable)>,
     Query(query): Query<ReasonQuery>,
-) -> ApiResult<StatusCode> {
+) -> ApiResult<Response> {
     let mut context = database.command_context(Some(name), query.reason);
     let day = database.execute(partition.resolve(&mut context)).await?;
-    database
+    let done = database
         .execute_and_refresh(hold::release(&context, day))
         .await?;
-    Ok(StatusCode::NO_CONTENT)
+    Ok(no_content(done.text))
 }
 
 /// Acknowledges that a day's messages are lost, so that the loss is no longer reported.
@@ -176,13 +182,13 @@ pub(super) async fn acknowledge_day(
     database: Authorized,
     Path((name, partition)): Path<(QualifiedName, DayOrTable)>,
     Query(query): Query<ReasonQuery>,
-) -> ApiResult<StatusCode> {
+) -> ApiResult<Response> {
     let mut context = database.command_context(Some(name), query.reason);
     let day = database.execute(partition.resolve(&mut context)).await?;
-    database
+    let done = database
         .execute_and_refresh(acknowledge::lost_partitions(&context, &[day]))
         .await?;
-    Ok(StatusCode::NO_CONTENT)
+    Ok(no_content(done.text))
 }
 
 /// Clears the warning that messages were processed twice, or that they could not be counted.
@@ -195,12 +201,12 @@ pub(super) async fn acknowledge_doubled(
     database: Authorized,
     Path(name): Path<QualifiedName>,
     Query(query): Query<ReasonQuery>,
-) -> ApiResult<StatusCode> {
+) -> ApiResult<Response> {
     let context = database.command_context(Some(name), query.reason);
-    database
+    let done = database
         .execute_and_refresh(acknowledge::doubled_messages(&context))
         .await?;
-    Ok(StatusCode::NO_CONTENT)
+    Ok(no_content(done.text))
 }
 
 /// Clears the warning that a change of the inbox's policy allows more data to be removed.
@@ -213,12 +219,12 @@ pub(super) async fn acknowledge_policy(
     database: Authorized,
     Path(name): Path<QualifiedName>,
     Query(query): Query<ReasonQuery>,
-) -> ApiResult<StatusCode> {
+) -> ApiResult<Response> {
     let context = database.command_context(Some(name), query.reason);
-    database
+    let done = database
         .execute_and_refresh(acknowledge::policy_change(&context))
         .await?;
-    Ok(StatusCode::NO_CONTENT)
+    Ok(no_content(done.text))
 }
 
 /// Clears the warning about a publication, by confirming that all of its readers ignore the inbox.
@@ -231,12 +237,12 @@ pub(super) async fn acknowledge_publication(
     database: Authorized,
     Path((name, publication)): Path<(QualifiedName, Identifier)>,
     Query(query): Query<ReasonQuery>,
-) -> ApiResult<StatusCode> {
+) -> ApiResult<Response> {
     let context = database.command_context(Some(name), query.reason);
-    database
+    let done = database
         .execute_and_refresh(acknowledge::publication(&context, &publication))
         .await?;
-    Ok(StatusCode::NO_CONTENT)
+    Ok(no_content(done.text))
 }
 
 /// A policy, with what an operator should know about it.
@@ -292,7 +298,7 @@ pub(super) async fn change_policy(
     Path(name): Path<QualifiedName>,
     Query(query): Query<ReasonQuery>,
     Body(settings): Body<Settings>,
-) -> ApiResult<Json<PolicyView>> {
+) -> ApiResult<Response> {
     // keep_while runs as the table's owner, so an HTTP token would allow arbitrary SQL.
     if settings.condition().is_some() {
         return Err(ApiError::invalid(
@@ -304,7 +310,10 @@ pub(super) async fn change_policy(
     let changed = database
         .execute_and_refresh(policy::change_one(&context, &settings))
         .await?;
-    Ok(Json(changed.into()))
+    Ok(with_text(
+        changed.to_string(),
+        Json(PolicyView::from(changed)),
+    ))
 }
 
 /// Stops maintaining an inbox. The table keeps its messages, and still detects duplicates. A
@@ -318,10 +327,10 @@ pub(super) async fn unmanage_inbox(
     database: Authorized,
     Path(name): Path<QualifiedName>,
     Query(query): Query<ReasonQuery>,
-) -> ApiResult<StatusCode> {
+) -> ApiResult<Response> {
     let context = database.command_context(Some(name), query.reason);
-    database
+    let unmanaged = database
         .execute_and_refresh(unmanage::unmanage(&context))
         .await?;
-    Ok(StatusCode::NO_CONTENT)
+    Ok(no_content(unmanaged))
 }

@@ -1,12 +1,13 @@
 //! The HTTP endpoints that look up a processed message by its key, and delete its record.
 
-use axum::{Json, http::StatusCode};
+use axum::{Json, response::Response};
 use serde::Deserialize;
 
 use super::{
     access::Authorized,
     error::{ApiError, ApiResult},
     extract::Query,
+    for_people::no_content,
     inboxes::Items,
 };
 use crate::service::{commands::message, inbox::QualifiedName, postgres::messages::Message};
@@ -39,10 +40,6 @@ impl MessageQuery {
         while self.0.last().is_some_and(|(_, value)| value.is_empty()) {
             self.0.pop();
         }
-    }
-
-    fn reason(&self) -> Option<&str> {
-        self.values_of("reason").last()
     }
 
     fn values_of(&self, wanted: &str) -> impl Iterator<Item = &str> {
@@ -80,17 +77,12 @@ pub(super) async fn find_message(
 pub(super) async fn forget_message(
     database: Authorized,
     Query(query): Query<MessageQuery>,
-) -> ApiResult<StatusCode> {
-    let Some(reason) = query.reason() else {
-        return Err(ApiError::invalid(
-            "The query parameter `reason` is required to delete a message",
-        ));
-    };
-
+) -> ApiResult<Response> {
+    let reason = query.values_of("reason").last().unwrap_or_default();
     let context = database.command_context(query.inbox()?, reason);
     let key = query.key();
-    database
+    let forgotten = database
         .execute_and_refresh(message::forget(&context, &key))
         .await?;
-    Ok(StatusCode::NO_CONTENT)
+    Ok(no_content(forgotten))
 }

@@ -3,6 +3,7 @@
 mod access;
 mod error;
 mod extract;
+mod for_people;
 mod healthz;
 mod inboxes;
 mod listener;

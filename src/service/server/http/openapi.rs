@@ -20,7 +20,8 @@ const TOKEN_SCHEME: &str = "token";
         title = "inboxd",
         description = "Exactly-once message processing with a partitioned PostgreSQL inbox. Every \
             change needs an admin token. An operation under `/v1` refuses any query parameter or \
-            field that it does not declare. If it declares no body, it accepts only `{}`."
+            field that it does not declare. If it declares no body, it accepts only `{}`. With \
+            `Accept: text/plain`, a change that has ended answers 200 with its result in words."
     ),
     components(schemas(ApiError))
 )]

@@ -23,7 +23,7 @@ use utoipa_axum::{
 use super::{
     access::{self, Access, Readers},
     error::ApiError,
-    healthz, inboxes, messages, openapi, runs, shutdown, unknown_input, views,
+    for_people, healthz, inboxes, messages, openapi, runs, shutdown, unknown_input, views,
 };
 use crate::service::server::managed_database::Databases;
 
@@ -63,6 +63,7 @@ pub(crate) fn router(databases: Databases, access: Access, stop: CancellationTok
             stop,
             shutdown::interrupt_slow_request,
         ))
+        .layer(middleware::from_fn(for_people::negotiate))
         .layer(CatchPanicLayer::new())
 }
 

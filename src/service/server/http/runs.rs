@@ -13,6 +13,7 @@ use super::{
     access::Authorized,
     error::{ApiError, ApiResult},
     extract::{Body, Path, Query, ReasonQuery, RequestBody},
+    for_people::{no_content, with_text},
     inboxes::Items,
 };
 use crate::service::{
@@ -20,7 +21,7 @@ use crate::service::{
         history,
         pause::{self, Paused},
         preview::{self, Plan},
-        repair,
+        repair, runs,
     },
     inbox::QualifiedName,
     parse,
@@ -67,7 +68,7 @@ pub(super) async fn plan(
     responses((status = 200, body = Items<RunRecord>))
 )]
 pub(super) async fn runs(database: Authorized) -> ApiResult<Json<Items<RunRecord>>> {
-    let items = database.execute(history::runs(&database.context)).await?;
+    let items = database.execute(runs::latest(&database.context)).await?;
     Ok(Json(Items { items }))
 }
 
@@ -82,10 +83,7 @@ pub(super) async fn start_run(
 ) -> ApiResult<RunStarted> {
     let context = database.command_context(None, query.reason);
     let id = database.runs.start_for_operator().await?;
-    let description = format!("start maintenance run {id}");
-    database
-        .execute(history::record(&context, description))
-        .await?;
+    database.execute(runs::record_start(&context, id)).await?;
     Ok(RunStarted::new(&database, id))
 }
 
@@ -141,11 +139,9 @@ pub(super) struct ById {
 pub(super) async fn read_run(
     database: Authorized,
     Path(ById { id }): Path<ById>,
-) -> ApiResult<Json<RunRecord>> {
-    let run = database
-        .execute(history::run(&database.context, id))
-        .await?;
-    Ok(Json(run))
+) -> ApiResult<Response> {
+    let report = database.execute(runs::find(&database.context, id)).await?;
+    Ok(with_text(report.to_string(), Json(report.run)))
 }
 
 /// A request to pause maintenance.
@@ -170,12 +166,12 @@ pub(super) async fn pause(
     database: Authorized,
     Query(query): Query<ReasonQuery>,
     Body(body): Body<PauseRequest>,
-) -> ApiResult<Json<Paused>> {
+) -> ApiResult<Response> {
     let context = database.command_context(None, query.reason);
     let paused = database
         .execute_and_refresh(pause::pause(&context, |_now| body.until))
         .await?;
-    Ok(Json(paused))
+    Ok(with_text(paused.to_string(), Json(paused)))
 }
 
 /// Resumes maintenance after a pause.
@@ -183,7 +179,7 @@ pub(super) async fn pause(
 pub(super) async fn resume(
     database: Authorized,
     Query(query): Query<ReasonQuery>,
-) -> ApiResult<StatusCode> {
+) -> ApiResult<Response> {
     let context = database.command_context(None, query.reason);
     let was_paused = database
         .execute_and_refresh(pause::resume(&context))
@@ -191,7 +187,7 @@ pub(super) async fn resume(
     if !was_paused {
         return Err(ApiError::not_found("Maintenance is not paused"));
     }
-    Ok(StatusCode::NO_CONTENT)
+    Ok(no_content(pause::RESUMED))
 }
 
 /// One page of history events.

@@ -17,12 +17,14 @@ use super::{
     runs::{self, ById, EventQuery},
 };
 use crate::service::{
+    commands::{message::check_forgettable, runs::find as find_run},
     inbox::QualifiedName,
+    postgres::messages::Message,
     server::{
         managed_database::{Databases, ManagedDatabase, snapshots},
         web_ui::{
-            self, DatabasesPage, ErrorPage, Frame, HistoryPage, InboxPage, MessagePage,
-            OverviewPage, RunPage,
+            self, DatabasesPage, ErrorPage, FoundMessage, Frame, HistoryPage, InboxPage,
+            MessagePage, OverviewPage, RunPage, UnansweredPage,
         },
     },
 };
@@ -79,8 +81,11 @@ pub(super) async fn message(
     // The search below reports an invalid name.
     let inbox = query.inbox().unwrap_or_default();
 
-    let (status, result) = match messages::find_message(database, Query(query)).await {
-        Ok(Json(found)) => (StatusCode::OK, Ok(found.items)),
+    let (status, result) = match messages::find_message(database.clone(), Query(query)).await {
+        Ok(Json(found)) => (
+            StatusCode::OK,
+            Ok(group_by_inbox(&database, &key, &found.items).await),
+        ),
         Err(error) => (error.status(), Err(error.detail_as_sentence())),
     };
     let page = MessagePage {
@@ -90,6 +95,32 @@ pub(super) async fn message(
         result,
     };
     render(status, &page)
+}
+
+/// Groups the rows of a message by their inbox, and finds out where it cannot be forgotten.
+async fn group_by_inbox(
+    database: &ManagedDatabase,
+    key: &[String],
+    rows: &[Message],
+) -> Vec<FoundMessage> {
+    let mut found = Vec::new();
+    for rows in rows.chunk_by(|a, b| a.inbox == b.inbox) {
+        let inbox = rows[0].inbox.clone();
+        let mut refusal = None;
+        if database.may_change {
+            let context = database.context_for(Some(inbox.clone()));
+            let check = database.execute(check_forgettable(&context, key)).await;
+            refusal = check
+                .err()
+                .map(|error| ApiError::from(error).detail_as_sentence());
+        }
+        found.push(FoundMessage {
+            inbox,
+            rows: rows.to_vec(),
+            refusal,
+        });
+    }
+    found
 }
 
 /// The page that lists the events of one inbox, or of all.
@@ -127,15 +158,30 @@ async fn run_page(
     database: Authorized,
     input: Input<ById>,
 ) -> ApiResult<RunPage<'_>> {
-    let Query(id) = input?;
-    let Json(run) = runs::read_run(database, Path(id)).await?;
-    Ok(RunPage { frame, run })
+    let Query(ById { id }) = input?;
+    let report = database.execute(find_run(&database.context, id)).await?;
+    Ok(RunPage { frame, report })
 }
 
 /// The page that tells a client why it may not see the one that it has asked for.
 pub(super) async fn refusal(database: &ManagedDatabase, error: ApiError) -> ApiResult<Response> {
     let frame = load_frame(database).await?;
     render_page_or_error(&frame, Err::<ErrorPage<'_>, _>(error))
+}
+
+/// The page for a request that has reached no other, so that nothing about a database is shown.
+pub(super) fn unanswered(path: &str, error: &ApiError) -> ApiResult<Response> {
+    let page = UnansweredPage {
+        path,
+        // A relative address also works behind a proxy that serves inboxd under a path.
+        root: format!(
+            "./{}",
+            "../".repeat(path.matches('/').count().saturating_sub(1))
+        ),
+        status: error.status().canonical_reason().unwrap_or_default(),
+        text: error.detail_as_sentence(),
+    };
+    render(error.status(), &page)
 }
 
 /// Collects the data that all pages share.

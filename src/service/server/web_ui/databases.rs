@@ -121,6 +121,7 @@ fn merge_snapshots(snapshots: &SnapshotsByName) -> Snapshot {
     for snapshot in snapshots.values() {
         merged.status = merged.status.max(snapshot.status);
         merged.observed_at = merged.observed_at.max(snapshot.observed_at);
+        merged.untested.extend_from_slice(&snapshot.untested);
         merged.problems.extend_from_slice(&snapshot.problems);
         // The figures of a database that is down would be out of date.
         if !snapshot.stale {

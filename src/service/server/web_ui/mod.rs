@@ -9,7 +9,6 @@ use std::{cmp::Reverse, sync::Arc};
 
 use askama::Template;
 use chrono::{DateTime, Utc};
-use serde_json::{Map, Value};
 use strum::VariantArray;
 
 pub(super) use self::databases::DatabasesPage;
@@ -19,11 +18,18 @@ use self::{
 };
 use crate::clock;
 use crate::service::{
-    commands::policy::override_warning,
+    commands::{
+        acknowledge::ACKNOWLEDGE,
+        hold::{HOLD, RELEASE},
+        message::FORGET,
+        pause::{self, PAUSE, RESUME},
+        policy::override_warning,
+        runs::{RUN, RunReport, describe_step},
+    },
     format,
     health::{InboxView, PartitionState, PartitionView, Problem, Snapshot, Status},
     inbox::{Day, QualifiedName},
-    postgres::{Event, RunRecord, messages::Message, store::runs::StepOutcome},
+    postgres::{Event, messages::Message, store::runs::StepOutcome},
 };
 
 pub(super) const STYLE: &str = include_str!("page.css");
@@ -72,7 +78,15 @@ pub(super) struct MessagePage<'a> {
     pub(super) frame: &'a Frame,
     pub(super) inbox: Option<QualifiedName>,
     pub(super) key: Vec<String>,
-    pub(super) result: Result<Vec<Message>, String>,
+    pub(super) result: Result<Vec<FoundMessage>, String>,
+}
+
+/// A message in one inbox.
+pub(super) struct FoundMessage {
+    pub(super) inbox: QualifiedName,
+    pub(super) rows: Vec<Message>,
+    /// Why it cannot be forgotten. `None` if it can, or if the page has no buttons.
+    pub(super) refusal: Option<String>,
 }
 
 #[derive(Template)]
@@ -91,13 +105,26 @@ pub(super) struct HistoryPage<'a> {
 #[template(path = "run.html", config = "src/service/server/web_ui/askama.toml")]
 pub(super) struct RunPage<'a> {
     pub(super) frame: &'a Frame,
-    pub(super) run: RunRecord,
+    pub(super) report: RunReport,
 }
 
 #[derive(Template)]
 #[template(path = "error.html", config = "src/service/server/web_ui/askama.toml")]
 pub(super) struct ErrorPage<'a> {
     pub(super) frame: &'a Frame,
+    pub(super) text: String,
+}
+
+#[derive(Template)]
+#[template(
+    path = "unanswered.html",
+    config = "src/service/server/web_ui/askama.toml"
+)]
+pub(super) struct UnansweredPage<'a> {
+    pub(super) path: &'a str,
+    /// The address of the overview, relative to `path`.
+    pub(super) root: String,
+    pub(super) status: &'a str,
     pub(super) text: String,
 }
 
@@ -116,7 +143,8 @@ impl Frame {
     fn headline(&self) -> String {
         let problems = &self.snapshot.problems;
         match (self.snapshot.status, problems.len()) {
-            (Status::Healthy, _) => "Healthy".into(),
+            (Status::Healthy, _) if self.snapshot.untested.is_empty() => "Healthy".into(),
+            (Status::Healthy, _) => "Healthy, but untested".into(),
             (Status::Warning, 1) => "1 warning".into(),
             (Status::Warning, count) => format!("{count} warnings"),
             (Status::Failing, _) if self.snapshot.stale => "Database unavailable".into(),
@@ -131,6 +159,14 @@ impl Frame {
             .iter()
             .filter(|problem| problem.inboxes.contains(&inbox.name))
             .collect()
+    }
+
+    /// The problems of the whole database, and those of this inbox if there is one.
+    fn problems_for_page(&self, inbox: Option<&QualifiedName>) -> Vec<&Problem> {
+        let is_shown = |problem: &&Problem| {
+            problem.inboxes.is_empty() || inbox.is_some_and(|name| problem.inboxes.contains(name))
+        };
+        self.snapshot.problems.iter().filter(is_shown).collect()
     }
 
     /// Formats a time as `21:24`, with the date in front if it is not today.
@@ -265,29 +301,6 @@ impl InboxPage<'_> {
         held.copied().or(partition.day)
     }
 
-    /// Lists the inbox's settings under the names that the configuration file uses.
-    fn policy_rows(&self) -> Vec<(String, String)> {
-        let mut settings = match serde_json::json!(self.inbox.policy) {
-            Value::Object(settings) => settings,
-            // A table that is not an inbox has no policy.
-            _ => Map::new(),
-        };
-        settings.insert("retention".into(), self.inbox.retention_text().into());
-        if let Some(policy) = &self.inbox.policy {
-            let delay = format::duration(policy.removal_delay);
-            settings.insert("removal_delay".into(), delay.into());
-        }
-        settings.insert(
-            "partition_by".into(),
-            self.inbox.partition_by.to_string().into(),
-        );
-
-        settings
-            .into_iter()
-            .map(|(name, value)| (name, unquoted(&value)))
-            .collect()
-    }
-
     fn policy_warning(&self) -> Option<String> {
         self.inbox.pending_change.as_deref().map(override_warning)
     }
@@ -295,7 +308,7 @@ impl InboxPage<'_> {
 
 impl MessagePage<'_> {
     /// The query string that identifies a message in the API.
-    fn api_query(&self, message: &Message) -> String {
+    fn api_query(&self, message: &FoundMessage) -> String {
         let inbox = url_encode(&message.inbox);
         let key: Vec<String> = self.key.iter().map(url_encode).collect();
         format!("inbox={inbox}&key={}", key.join("&key="))

@@ -1,36 +1,26 @@
-// Refreshes the page, and sends button clicks to the API. All HTML is rendered on the server.
+// Refreshes the page, and sends button clicks to the API. All HTML is rendered on the server, which
+// also words what each command does and what it has done.
 //
 // A view is refreshed if it has an element with data-live. A button has these attributes:
 //   data-request  the method and the path
-//   data-title    the heading of a dialog that asks for a reason first
+//   data-title    the heading of the dialog that asks for a reason
 //   data-effect   the text of that dialog
+//   data-subject  what the command applies to, unless that is the whole database
 //   data-hours    the dialog also asks for a duration
-//   data-done     the text after a success. Without it, the outcome of the started run is shown
 const REFRESH_MS = 3000;
 const TIMEOUT_MS = 10000;
-const RESULT_MS = 15000;
 const RUN_POLL_MS = 500;
 const HOUR_MS = 3600_000;
+const AS_TEXT = { accept: 'text/plain' };
 const NO_ANSWER =
-  'inboxd is not responding. This page shows the last known state. ' +
-  'If your login at a proxy has expired, reload the page.';
+  'inboxd is not responding. If your login at a proxy has expired, reload the page.';
 
 const byId = (id) => document.getElementById(id);
-const message = byId('message');
 const dialog = document.querySelector('dialog');
-let currentContent = content(document);
-let resultTimer;
 
-// Returns a page's HTML for comparison, without the "as of" time, which changes on every refresh.
-function content(page) {
-  const html = page.getElementById('state').outerHTML;
-  const age = page.getElementById('age');
-  return age ? html.replace(age.outerHTML, '') : html;
-}
-
+// Shows the result of a button, until the user clicks on it or presses another button.
 function show(text) {
-  clearTimeout(resultTimer);
-  message.textContent = text;
+  byId('result').textContent = text;
 }
 
 // Resolves a path against the page's address. That address may have a user name and a password,
@@ -43,48 +33,57 @@ function urlOf(path) {
 }
 
 // Sends a request to the API. Throws an error with the API's explanation if it fails.
-async function call(method, url, body) {
-  const request = { method };
-  if (body) {
-    request.headers = { 'content-type': 'application/json' };
-    request.body = JSON.stringify(body);
-  }
+async function call(url, request) {
+  const response = await fetch(url, request).catch(() => undefined);
+  if (response?.ok) return response;
 
-  const response = await fetch(url, request);
-  if (response.ok) return response;
-
-  const problem = await response.json().catch(() => ({}));
-  throw new Error(problem.detail ?? `The request failed with HTTP status ${response.status}.`);
+  const problem = await response?.json().catch(() => undefined);
+  const error = new Error(problem?.detail ?? NO_ANSWER);
+  error.isRefusal = response?.status < 500;
+  throw error;
 }
 
+// Loads the page again, or else says why what it shows is out of date.
 async function refresh() {
-  const response = await fetch(urlOf(''), { signal: AbortSignal.timeout(TIMEOUT_MS) });
-  const page = new DOMParser().parseFromString(await response.text(), 'text/html');
-  document.title = page.title;
+  const request = { headers: { accept: 'text/html' }, signal: AbortSignal.timeout(TIMEOUT_MS) };
+  const html = await fetch(urlOf(''), request).then((response) => response.text()).catch(() => '');
+  const page = new DOMParser().parseFromString(html, 'text/html');
+  const state = page.getElementById('state');
 
-  if (content(page) === currentContent) {
-    byId('age')?.replaceWith(page.getElementById('age'));
-    return;
+  let outage = '';
+  if (state) {
+    document.title = page.title;
+    keepingInput(() => update(byId('state'), state));
+  } else {
+    const cause = page.getElementById('refusal')?.textContent ?? NO_ANSWER;
+    outage = `This page shows the last known state. ${cause}`;
   }
-
-  // While the user types or selects text, replace the page only if the health status has changed.
-  const isInUse = document.activeElement?.closest('form') || !getSelection().isCollapsed;
-  const hasSameStatus = byId('state').className === page.getElementById('state').className;
-  if (isInUse && hasSameStatus) return;
-
-  replaceState(page);
+  // A screen reader would repeat the alert at each assignment.
+  if (byId('outage').textContent !== outage) byId('outage').textContent = outage;
 }
 
-// Shows the content of a newly loaded page. Keeps the focus, and the text in the search form.
-function replaceState(page) {
-  currentContent = content(page);
-  const focused = controls().indexOf(document.activeElement);
-  for (const input of page.querySelectorAll('[name=key]')) {
-    input.value = byId(input.id)?.value ?? '';
+// Replaces only the parts that have changed, so that the user can type and select text meanwhile.
+function update(old, fresh) {
+  if (old.isEqualNode(fresh)) return;
+  const [oldParts, freshParts] = [[...old.childNodes], [...fresh.childNodes]];
+  if (old.cloneNode().isEqualNode(fresh.cloneNode()) && oldParts.length === freshParts.length) {
+    oldParts.forEach((part, index) => update(part, freshParts[index]));
+  } else {
+    old.replaceWith(fresh);
   }
+}
 
-  byId('state').replaceWith(page.getElementById('state'));
-  controls()[focused]?.focus({ preventScroll: true });
+// Makes a change that may replace the search form or the focused control, and restores both.
+function keepingInput(change) {
+  const focused = document.activeElement;
+  const position = controls().indexOf(focused);
+  const inputs = [...document.querySelectorAll('[name=key]')];
+  change();
+
+  for (const input of inputs.filter((input) => !input.isConnected)) {
+    byId(input.id)?.replaceWith(input);
+  }
+  (focused.isConnected ? focused : controls()[position])?.focus({ preventScroll: true });
 }
 
 function controls() {
@@ -97,6 +96,7 @@ async function confirmWithReason(button) {
   const hasHours = 'hours' in button.dataset;
   form.reset();
   byId('question').textContent = button.dataset.title;
+  byId('subject').textContent = button.dataset.subject ?? '';
   byId('effect').textContent = button.dataset.effect;
   byId('confirm').textContent = button.textContent.replace('…', '');
   byId('hours').hidden = !hasHours;
@@ -109,63 +109,60 @@ async function confirmWithReason(button) {
   const { hours, reason } = Object.fromEntries(new FormData(form));
   // Count the pause from the database's time, because the browser's clock may be wrong.
   const until = new Date(Date.parse(byId('age')?.dateTime) + hours * HOUR_MS);
-  return hasHours ? { reason, body: { until } } : { reason };
+  return hasHours ? { reason, body: JSON.stringify({ until }) } : { reason };
 }
 
-async function outcomeOfRun(location) {
+// Waits for the end of the run that a request has started, and returns its result.
+async function resultOfRun(location) {
   const url = urlOf(`v1/runs/${location.split('/').pop()}`);
-  for (;;) {
-    const { id, state, steps, error } = await (await call('GET', url)).json();
-    const done = steps.filter((step) => step.outcome === 'done').length;
-    const failed = steps.filter((step) => step.outcome.failed).length;
-    if (error) return `Maintenance run ${id} failed: ${error.message}`;
-    if (steps.length) return `Maintenance run ${id}. Steps done: ${done}, failed: ${failed}.`;
-    if (state !== 'running') return `Maintenance run ${id} has finished without any steps.`;
-
+  while ((await (await call(url)).json()).state === 'running') {
     await new Promise((resolve) => setTimeout(resolve, RUN_POLL_MS));
   }
+  return (await call(url, { headers: AS_TEXT })).text();
 }
 
-// Sends the request of a button, and shows its result.
-async function act(button) {
-  const [method, path] = button.dataset.request.split(' ');
+// Sends the request of a button, and returns its result or its error in words.
+async function send(request, { reason, body }) {
+  const [method, path] = request.split(' ');
   const url = urlOf(path);
+  url.searchParams.set('reason', reason);
+  const headers = { ...AS_TEXT, 'content-type': 'application/json' };
 
-  let body;
-  if (button.dataset.title) {
-    const confirmation = await confirmWithReason(button);
-    if (!confirmation) return;
-    url.searchParams.set('reason', confirmation.reason);
-    body = confirmation.body;
+  let response;
+  try {
+    response = await call(url, { method, headers, body });
+    const run = response.headers.get('location');
+    return await (run ? resultOfRun(run) : response.text());
+  } catch (error) {
+    const outcome =
+      error.isRefusal && !response
+        ? 'Nothing has changed.'
+        : 'The change may have taken effect, in whole or in part.';
+    return `The request failed: ${error.message}\n${outcome}`;
   }
+}
+
+async function act(button) {
+  const confirmation = await confirmWithReason(button);
+  if (!confirmation) return;
 
   show('Working…');
-  const response = await call(method, url, body);
-  const result = button.dataset.done ?? (await outcomeOfRun(response.headers.get('location')));
-
-  getSelection().removeAllRanges();
+  const result = await send(button.dataset.request, confirmation);
   await refresh();
   show(result);
-  resultTimer = setTimeout(() => show(''), RESULT_MS);
-}
-
-async function refreshIfLive() {
-  if (document.hidden || !document.querySelector('[data-live]')) return;
-  try {
-    await refresh();
-    if (message.textContent === NO_ANSWER) show('');
-  } catch {
-    show(NO_ANSWER);
-  }
 }
 
 document.addEventListener('click', ({ target }) => {
-  if (target === message) show('');
-  if (!target.dataset?.request) return;
-  // fetch throws a TypeError if it cannot reach the service.
-  act(target).catch((error) => show(error instanceof TypeError ? NO_ANSWER : error.message));
+  // A click that selects a part of the result, such as a command, leaves it in place.
+  if (target === byId('result') && getSelection().isCollapsed) show('');
+  if (target.dataset?.request && !dialog.open) act(target);
 });
 
-setInterval(refreshIfLive, REFRESH_MS);
+// One refresh follows another, so that a slow answer cannot replace a later one.
+async function refreshIfLive() {
+  if (!document.hidden && document.querySelector('[data-live]')) await refresh();
+  setTimeout(refreshIfLive, REFRESH_MS);
+}
+setTimeout(refreshIfLive, REFRESH_MS);
 
 document.documentElement.classList.add('script');

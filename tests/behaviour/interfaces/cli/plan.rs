@@ -29,13 +29,17 @@ async fn plan_shows_the_days_to_come() {
     assert_eq!(count("create"), 30);
     // The first partition expires after 1 + 7 days, and is removed a day later.
     assert_eq!((count("detach"), count("drop")), (22, 22));
-    assert!(
-        run(&database, &["plan", "--days", "1"])
-            .await
-            .success()
-            .stdout
-            .contains("create inboxd_partitions.inbox_")
-    );
+
+    // The text has the routine of the first night, and then a heading and a line for each removal.
+    let text = run(&database, &["plan", "--days", "30"])
+        .await
+        .success()
+        .stdout;
+    let count = |start| text.matches(start).count();
+    assert_eq!(count("  create inboxd_partitions.inbox_"), 1, "{text}");
+    assert_eq!(count("  drop "), 22, "{text}");
+    assert!(text.lines().count() < 2 * 22 + 10, "{text}");
+    assert!(text.contains("only the removals are listed"), "{text}");
 }
 
 #[tokio::test]

@@ -1,0 +1,50 @@
+//! Answers in words where a client asks for that. A browser gets a page instead of an error in
+//! JSON, and `Accept: text/plain` gets the result of a command as the command line prints it.
+
+use std::fmt::Display;
+
+use axum::{
+    Extension,
+    extract::Request,
+    http::{StatusCode, header},
+    middleware::Next,
+    response::{IntoResponse, Response},
+};
+
+use super::{error::ApiError, views};
+
+#[derive(Clone)]
+struct ResultText(String);
+
+/// The response of a command, with the text that can take its place.
+pub(super) fn with_text(text: impl Display, response: impl IntoResponse) -> Response {
+    (Extension(ResultText(text.to_string())), response).into_response()
+}
+
+/// The response of a command whose result has no form in JSON.
+pub(super) fn no_content(text: impl Display) -> Response {
+    with_text(text, StatusCode::NO_CONTENT)
+}
+
+/// Middleware that chooses the form of a response by the header `Accept`.
+pub(super) async fn negotiate(request: Request, next: Next) -> Response {
+    let accept = request.headers().get(header::ACCEPT);
+    let accept = accept.and_then(|value| value.to_str().ok());
+    let wants_text = accept == Some("text/plain");
+    let wants_page = accept.is_some_and(|types| types.starts_with("text/html"));
+    let path = request.uri().path().to_owned();
+
+    let mut response = next.run(request).await;
+    if wants_text && let Some(ResultText(text)) = response.extensions_mut().remove() {
+        return text.into_response();
+    }
+    if wants_page && let Some(error) = response.extensions_mut().remove::<ApiError>() {
+        let mut page = views::unanswered(&path, &error).into_response();
+        for challenge in response.headers().get_all(header::WWW_AUTHENTICATE) {
+            let headers = page.headers_mut();
+            headers.append(header::WWW_AUTHENTICATE, challenge.clone());
+        }
+        return page;
+    }
+    response
+}
