@@ -31,8 +31,7 @@ pub(crate) async fn run_browser(script: &str, arguments: &[&str]) {
 
 #[tokio::test]
 async fn an_operator_handles_a_message_a_partition_and_an_incident_in_the_browser() {
-    let scenario = Scenario::inbox().await;
-    scenario.live_days(1).await;
+    let scenario = Scenario::second_day().await;
     assert_eq!(scenario.deliver(2).await, Ok(1));
     let service = scenario.serve().await;
 

@@ -294,8 +294,7 @@ async fn a_uuidv7_key_of_any_name_needs_no_guard() {
 #[tokio::test]
 #[ignore = "slow"]
 async fn a_table_that_takes_the_place_of_an_inbox_is_searched_for_its_own_messages() {
-    let scenario = Scenario::inbox().await;
-    scenario.live_days(1).await;
+    let scenario = Scenario::second_day().await;
     scenario
         .app
         .execute(&format!("drop table inbox; {TABLE}; {}", insert(2)))

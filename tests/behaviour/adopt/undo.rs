@@ -350,8 +350,7 @@ async fn cancelling_an_undo_removes_nothing_that_the_configuration_keeps_and_sto
 #[tokio::test]
 #[ignore = "slow"]
 async fn a_row_that_a_worker_has_locked_moves_after_its_commit_and_keeps_the_update() {
-    let scenario = Scenario::inbox().await;
-    scenario.live_days(1).await;
+    let scenario = Scenario::second_day().await;
     interrupt_undo(&scenario).await;
     let worker = scenario
         .open_transaction("update inbox set topic = 'done'")

@@ -4,8 +4,7 @@ use crate::support::scenario::{Scenario, attempt, finish, insert};
 
 #[tokio::test]
 async fn a_setting_alone_does_not_switch_the_guard_off() {
-    let scenario = Scenario::inbox().await;
-    scenario.live_days(1).await;
+    let scenario = Scenario::second_day().await;
     let switch = r#"do $$ begin
         perform set_config(
             'inboxd.guarded', uuid_hash_extended(message_id, seed::bigint)::text, true)
@@ -49,8 +48,7 @@ async fn the_next_run_follows_a_renamed_column_of_the_key() {
 
 #[tokio::test]
 async fn the_next_run_resets_a_damaged_sequence_or_filter() {
-    let scenario = Scenario::inbox().await;
-    scenario.live_days(1).await;
+    let scenario = Scenario::second_day().await;
     let reset = "reset inbox, filter inbox, remove_filter inbox";
     let damages = [
         (
@@ -88,8 +86,7 @@ async fn the_next_run_resets_a_damaged_sequence_or_filter() {
 
 #[tokio::test]
 async fn a_key_is_recognised_after_a_change_of_its_type() {
-    let scenario = Scenario::inbox().await;
-    scenario.live_days(1).await;
+    let scenario = Scenario::second_day().await;
     let trigger = "select pg_get_triggerdef(min(oid)) from pg_trigger
                    where tgname = 'inboxd_key' and tgparentid = 0";
     let trigger: String = scenario.app.value(trigger).await;

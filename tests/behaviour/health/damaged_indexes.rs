@@ -197,8 +197,7 @@ async fn a_disabled_trigger_is_repaired_at_once_three_times_during_the_backoff()
 #[tokio::test]
 #[ignore = "slow"]
 async fn a_single_failed_test_is_repaired_at_once_and_again_after_two_quiet_hours() {
-    let scenario = Scenario::inbox().await;
-    scenario.live_days(1).await;
+    let scenario = Scenario::second_day().await;
     // The filter lacks the only row of yesterday, so a repair helps.
     let outwit_filter = async |number| {
         let id = message_id(number);

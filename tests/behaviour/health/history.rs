@@ -26,8 +26,7 @@ async fn gap(scenario: &Scenario) -> [DateTime<Utc>; 2] {
 
 #[tokio::test]
 async fn a_run_records_its_repair_and_the_time_since_the_last_run() {
-    let scenario = Scenario::inbox().await;
-    scenario.live_days(1).await;
+    let scenario = Scenario::second_day().await;
     let clock = &scenario.server.clock;
     let broken_at = clock.now();
     scenario.app.execute(DISABLE_GUARD).await;

@@ -22,8 +22,7 @@ async fn interrupt_detach(scenario: &Scenario) {
 
 #[tokio::test]
 async fn an_interrupted_detach_of_a_retained_partition_is_failing_until_a_run() {
-    let scenario = Scenario::inbox().await;
-    scenario.live_days(1).await;
+    let scenario = Scenario::second_day().await;
     interrupt_detach(&scenario).await;
     assert_eq!(first_problem(&scenario).await["severity"], "failing");
     scenario.follow_remedy().await;
@@ -32,8 +31,7 @@ async fn an_interrupted_detach_of_a_retained_partition_is_failing_until_a_run() 
 
 #[tokio::test]
 async fn a_dropped_partition_is_back_after_a_restore_from_a_backup() {
-    let scenario = Scenario::inbox().await;
-    scenario.live_days(1).await;
+    let scenario = Scenario::second_day().await;
     let backup = scenario
         .admin
         .dump(&["-t", &format!("*.{FIRST_PARTITION}")])
@@ -63,8 +61,7 @@ async fn a_truncated_partition_of_any_inbox_is_failing_until_it_expires() {
 
 #[tokio::test]
 async fn rows_that_entered_a_closed_partition_past_a_disabled_guard_are_known_after_init() {
-    let scenario = Scenario::inbox().await;
-    scenario.live_days(1).await;
+    let scenario = Scenario::second_day().await;
     let load = format!(
         "alter table inbox disable trigger inboxd_guard;
          insert into inbox values ('{}', 'test', null, '2027-03-01')",

@@ -113,8 +113,7 @@ async fn a_constraint_that_only_older_rows_violate_is_a_warning() {
         "check (topic = 'new')",
         "foreign key (topic) references topics",
     ] {
-        let scenario = Scenario::inbox().await;
-        scenario.live_days(1).await;
+        let scenario = Scenario::second_day().await;
         assert_eq!(scenario.deliver(2).await, Ok(1));
         let migration = format!(
             "create table topics (name text primary key); insert into topics values ('new');
@@ -161,8 +160,7 @@ async fn rows_that_violate_a_new_check_are_reported_until_they_are_removed() {
 
 #[tokio::test]
 async fn a_constraint_that_a_trigger_violates_for_every_new_message_is_failing() {
-    let scenario = Scenario::inbox().await;
-    scenario.live_days(1).await;
+    let scenario = Scenario::second_day().await;
     assert_eq!(scenario.deliver(2).await, Ok(1));
     // A duplicate of today fires no such trigger, so a test with the latest message would pass.
     let audit = "create table audit (topic text check (topic <> 'test'));
@@ -230,8 +228,7 @@ async fn a_test_insert_that_fails_is_only_a_warning_while_messages_are_committed
 #[tokio::test]
 #[ignore = "needs the privilege to mount a file system"]
 async fn a_full_disk_for_temporary_files_is_a_warning_that_hides_no_accepted_duplicate() {
-    let scenario = Scenario::inbox().await;
-    scenario.live_days(1).await;
+    let scenario = Scenario::second_day().await;
     let temporary = scenario.server.folder.join("data/base/pgsql_tmp");
     let _ = std::fs::remove_dir(&temporary);
     let disk = SmallDisk::mount(&scenario).unwrap();

@@ -32,8 +32,7 @@ fn assert_contains(text: &str, part: &str) {
 
 #[tokio::test]
 async fn all_interfaces_list_the_same_partitions() {
-    let scenario = Scenario::inbox().await;
-    scenario.live_days(1).await;
+    let scenario = Scenario::second_day().await;
     scenario.ok(&["hold", "2027-03-02", "--reason=audit"]).await;
     let service = scenario.serve().await;
 
@@ -100,8 +99,7 @@ async fn the_last_run_is_shown_even_if_it_was_idle_and_only_the_service_knows_th
 
 #[tokio::test]
 async fn nothing_is_promised_for_the_time_of_a_pause() {
-    let scenario = Scenario::inbox().await;
-    scenario.live_days(1).await;
+    let scenario = Scenario::second_day().await;
     let pause = scenario.ok(&["pause", "--for=1y"]).await.stdout;
     assert_contains(&pause, "until Wed 1 Mar 2028 18:0");
 

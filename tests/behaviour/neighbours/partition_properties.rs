@@ -122,8 +122,7 @@ async fn a_published_inbox_gets_the_full_identity_unless_that_would_refuse_its_u
 
 #[tokio::test]
 async fn every_partition_follows_the_replica_identity_without_a_rewrite() {
-    let scenario = Scenario::inbox().await;
-    scenario.live_days(1).await;
+    let scenario = Scenario::second_day().await;
     let of_partitions = |what| {
         format!(
             "select string_agg(distinct {what}::text, '') from pg_class

@@ -157,8 +157,7 @@ async fn a_run_obeys_each_setting_that_keeps_more_even_if_it_cannot_store_it() {
 #[tokio::test]
 #[ignore = "slow"]
 async fn a_rolling_update_shortens_the_retention_once_the_old_replica_is_gone() {
-    let scenario = Scenario::inbox().await;
-    scenario.live_days(1).await;
+    let scenario = Scenario::second_day().await;
     scenario.skip_days(3);
     let old = serve_with_retention(&scenario, 30).await;
     let new = serve_with_retention(&scenario, 2).await;

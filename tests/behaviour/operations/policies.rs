@@ -188,8 +188,7 @@ async fn a_removed_partition_of_uuidv7_ids_is_never_created_again() {
 
 #[tokio::test]
 async fn a_dump_without_data_becomes_a_working_inbox() {
-    let scenario = Scenario::inbox().await;
-    scenario.live_days(1).await;
+    let scenario = Scenario::second_day().await;
     let schema = scenario.app.dump(&["--schema-only"]).await;
     let empty = "drop schema inboxd, inboxd_partitions, public cascade;
                  create schema public authorization app";

@@ -81,8 +81,7 @@ async fn the_command_warns_of_a_file_or_a_variable_that_will_override_it() {
 #[tokio::test]
 #[ignore = "slow"]
 async fn other_commands_store_nothing_from_a_file_that_differs() {
-    let scenario = Scenario::inbox().await;
-    scenario.live_days(1).await;
+    let scenario = Scenario::second_day().await;
     let lose_partition = format!("truncate {FIRST_PARTITION}");
     scenario.app.execute(&lose_partition).await;
     let before = stored(&scenario).await;

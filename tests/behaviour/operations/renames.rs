@@ -209,8 +209,7 @@ async fn the_script_in_the_docs_restores_more_messages_than_the_lock_table_holds
         .unwrap()
         .trim_start_matches("sql");
 
-    let scenario = Scenario::inbox().await;
-    scenario.live_days(1).await;
+    let scenario = Scenario::second_day().await;
     let accident = format!(
         "create table backup as select * from inbox;
          insert into backup select gen_random_uuid(), 'test', now() from generate_series(2, 30000);

@@ -78,8 +78,7 @@ async fn a_repair_that_would_exceed_the_limit_on_temporary_files_keeps_the_intac
 
 #[tokio::test]
 async fn a_repair_over_http_restores_uniqueness_at_once_and_starts_the_run_for_the_filter() {
-    let scenario = Scenario::inbox().await;
-    scenario.live_days(1).await;
+    let scenario = Scenario::second_day().await;
     let service = scenario.serve().await;
     smuggle(&scenario, 2).await;
     let answer = service
@@ -108,8 +107,7 @@ async fn a_repair_over_http_restores_uniqueness_at_once_and_starts_the_run_for_t
 #[tokio::test]
 #[ignore = "slow"]
 async fn rows_that_are_loaded_past_the_guard_are_known_at_once_and_reported() {
-    let scenario = Scenario::inbox().await;
-    scenario.live_days(1).await;
+    let scenario = Scenario::second_day().await;
     let load = format!(
         "set session_replication_role = replica;
          insert into inbox values ('{}', 'test', null, '2027-03-01')",
@@ -133,8 +131,7 @@ async fn rows_that_are_loaded_past_the_guard_are_known_at_once_and_reported() {
 #[tokio::test]
 #[ignore = "slow"]
 async fn a_test_insert_that_is_accepted_twice_is_a_gap_in_the_history() {
-    let scenario = Scenario::inbox().await;
-    scenario.live_days(1).await;
+    let scenario = Scenario::second_day().await;
     scenario
         .app
         .execute(&format!("delete from {FIRST_PARTITION}"))

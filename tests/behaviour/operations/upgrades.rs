@@ -146,8 +146,7 @@ async fn an_upgrade_neither_hides_a_changed_function_nor_compiles_an_edited_cond
 #[tokio::test]
 #[ignore = "slow"]
 async fn an_unfinished_undo_stays_pinned_through_the_upgrade_and_can_be_completed() {
-    let scenario = Scenario::inbox().await;
-    scenario.live_days(1).await;
+    let scenario = Scenario::second_day().await;
     // The undo stops after it has pinned the inbox, because it cannot drop a partition.
     let refuse = "create function refuse() returns event_trigger language plpgsql
             as $$ begin raise 'no drop'; end $$;

@@ -49,13 +49,17 @@ pub(crate) struct Server {
 impl Server {
     /// Starts a server with these settings in addition to the usual ones.
     pub(crate) fn start(settings: &[(&str, &str)]) -> Self {
-        let server = Self::configured(settings);
+        Self::started(|| Self::configured(settings))
+    }
+
+    fn started(create: impl Fn() -> Self) -> Self {
+        let server = create();
         if server.start_command().output().unwrap().status.success() {
             return server;
         }
         // Another process may have taken the port since it was found free.
         eprintln!("a server has not started: {}", server.log());
-        let other = Self::configured(settings);
+        let other = create();
         other.resume();
         other
     }
@@ -65,12 +69,7 @@ impl Server {
         static TEMPLATE: OnceLock<Server> = OnceLock::new();
         let template = TEMPLATE
             .get_or_init(|| Self::create(programs(), "initdb", &Vec::from_iter(INITDB.split(' '))));
-        let data = template.folder.join("data");
-        let server = Self::create(
-            programs(),
-            "/bin/cp",
-            &["-a", data.to_str().unwrap(), "data"],
-        );
+        let server = template.stopped_copy();
         for (name, value) in USUAL_SETTINGS.iter().chain(settings) {
             server.configure(name, value);
         }
@@ -89,11 +88,13 @@ impl Server {
 
     /// Starts an independent copy of this stopped server.
     pub(crate) fn copy(&self) -> Self {
+        Self::started(|| self.stopped_copy())
+    }
+
+    fn stopped_copy(&self) -> Self {
         let data = self.folder.join("data");
         let arguments = ["-a", data.to_str().unwrap(), "data"];
-        let copy = Self::create(self.programs.clone(), "/bin/cp", &arguments);
-        copy.resume();
-        copy
+        Self::create(self.programs.clone(), "/bin/cp", &arguments)
     }
 
     /// Starts a copy of this server that follows it by streaming replication.

@@ -1,10 +1,15 @@
 //! A server under a clock of its own, and a database that belongs to the role `app`.
 
-use std::path::Path;
+use std::{
+    collections::BTreeMap,
+    path::Path,
+    sync::{Arc, Mutex},
+};
 
-use chrono::{TimeDelta, TimeZone, Utc};
+use chrono::{DateTime, TimeDelta, TimeZone, Utc};
 use serde_json::Value;
 use sqlx::{AssertSqlSafe, PgConnection};
+use tokio::sync::OnceCell;
 use uuid::Uuid;
 
 use super::{
@@ -46,15 +51,39 @@ impl Scenario {
         server
             .clock
             .set(Utc.with_ymd_and_hms(2027, 3, 1, 12, 0, 0).unwrap());
+        let scenario = Self::connected_to(server);
+        let owner = "create role app login; alter database postgres owner to app";
+        scenario.admin.execute(owner).await;
+        scenario
+    }
+
+    fn connected_to(server: Server) -> Self {
         let admin = Database::on_port(server.port, "postgres");
-        admin
-            .execute("create role app login; alter database postgres owner to app")
-            .await;
         Self {
             app: admin.as_role("app"),
             admin,
             server,
         }
+    }
+
+    /// A copy of the scenario with this name, which only the first caller has to build.
+    async fn prepared(name: &str, build: impl Future<Output = Self>) -> Self {
+        /// A stopped server, and the time at which it has stopped.
+        type Original = OnceCell<(Server, DateTime<Utc>)>;
+        // Never dropped, as it is static. The cleanup processes remove the files.
+        static ORIGINALS: Mutex<BTreeMap<String, Arc<Original>>> = Mutex::new(BTreeMap::new());
+
+        let original = Arc::clone(ORIGINALS.lock().unwrap().entry(name.into()).or_default());
+        let build_and_stop = async || {
+            let server = Box::pin(build).await.server;
+            server.stop();
+            let now = server.clock.now();
+            (server, now)
+        };
+        let (server, stopped_at) = original.get_or_init(build_and_stop).await;
+        let copy = server.copy();
+        copy.clock.set(*stopped_at);
+        Self::connected_to(copy)
     }
 
     /// Continues in the new database `shop`, which is created with these options.
@@ -76,27 +105,37 @@ impl Scenario {
 
     /// An inbox that `app` has created with these flags, and message 1 in it.
     pub(crate) async fn inbox_with(flags: &[&str]) -> Self {
-        let scenario = Self::empty().await;
-        scenario.ok(&[&["init"], flags].concat()).await;
-        assert_eq!(scenario.deliver(1).await, Ok(1));
-        scenario
+        let arguments = [&["init"], flags].concat();
+        Self::prepared(&arguments.join(" "), async {
+            let scenario = Self::empty().await;
+            scenario.ok(&arguments).await;
+            assert_eq!(scenario.deliver(1).await, Ok(1));
+            scenario
+        })
+        .await
     }
 
     /// An inbox on its second day. Message 1 is in a closed partition, which the filter covers.
     pub(crate) async fn second_day() -> Self {
-        let scenario = Self::inbox().await;
-        scenario.live_days(1).await;
-        scenario
+        Self::prepared("second day", async {
+            let scenario = Self::inbox().await;
+            scenario.live_days(1).await;
+            scenario
+        })
+        .await
     }
 
     /// An inbox whose next run creates one partition and removes the first.
     pub(crate) async fn first_partition_due() -> Self {
-        let scenario = Self::inbox().await;
-        scenario.live_days(2).await;
-        scenario.skip_days(5);
-        scenario.live_days(2).await;
-        scenario.skip_days(1);
-        scenario
+        Self::prepared("first partition due", async {
+            let scenario = Self::second_day().await;
+            scenario.live_days(1).await;
+            scenario.skip_days(5);
+            scenario.live_days(2).await;
+            scenario.skip_days(1);
+            scenario
+        })
+        .await
     }
 
     /// The program for `app`.

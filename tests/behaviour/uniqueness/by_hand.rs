@@ -19,8 +19,7 @@ async fn add_while_detached(scenario: &Scenario) {
 #[tokio::test]
 #[ignore = "slow"]
 async fn a_message_that_was_added_to_a_detached_partition_is_found_after_a_run() {
-    let scenario = Scenario::inbox().await;
-    scenario.live_days(1).await;
+    let scenario = Scenario::second_day().await;
     add_while_detached(&scenario).await;
     assert_eq!(scenario.run().await.done("repair_guard"), ["inbox"]);
     assert_eq!(scenario.deliver(2).await, Ok(0));
@@ -31,8 +30,7 @@ async fn a_message_that_was_added_to_a_detached_partition_is_found_after_a_run()
 #[tokio::test]
 #[ignore = "slow"]
 async fn a_message_that_was_added_to_a_detached_partition_during_a_run_is_found() {
-    let scenario = Scenario::inbox().await;
-    scenario.live_days(1).await;
+    let scenario = Scenario::second_day().await;
     scenario.ok(&["policy", "--ahead=2"]).await;
     scenario.skip_days(1);
     // The closing waits for this writer, which is not in the way of a detach.
@@ -52,8 +50,7 @@ async fn a_message_that_was_added_to_a_detached_partition_during_a_run_is_found(
 #[tokio::test]
 #[ignore = "slow"]
 async fn a_renamed_inbox_searches_its_own_partitions_and_not_those_of_its_successor() {
-    let scenario = Scenario::inbox().await;
-    scenario.live_days(1).await;
+    let scenario = Scenario::second_day().await;
     scenario
         .app
         .execute("alter table inbox rename to orders")
