@@ -185,8 +185,13 @@ impl InboxView {
         if self.bytes.is_none() {
             self.unknown.insert(Measure::Bytes, NOT_MEASURED);
         }
+        if observation.server.is_read_only {
+            (self.dead_rows, self.vacuums) = (None, None);
+        }
         if self.dead_rows.is_none() {
-            let reason = if observation.server.counts_rows {
+            let reason = if observation.server.is_read_only {
+                "The server is read-only, and a standby does not have these statistics."
+            } else if observation.server.counts_rows {
                 NOT_MEASURED
             } else {
                 NO_COUNTS

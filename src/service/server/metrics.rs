@@ -1,12 +1,14 @@
 //! Renders the latest health check as Prometheus metrics. Each request uses a new recorder, so that
-//! the series of a removed inbox disappear.
+//! the series of a removed inbox disappear. A value that is unknown or out of date has no series.
 
 use metrics::{Label, counter, describe_gauge, gauge, with_local_recorder};
 use metrics_exporter_prometheus::PrometheusBuilder;
 use strum::VariantArray;
 
 use super::managed_database::SnapshotsByName;
-use crate::service::health::{InboxView, PartitionState, Snapshot, Status};
+use crate::service::health::{InboxView, PartitionState, ProblemKind, Snapshot, Status};
+
+const SECONDS_PER_DAY: i64 = 86_400;
 
 /// The name and the description of each metric.
 const DESCRIPTIONS: &[(&str, &str)] = &[
@@ -45,6 +47,10 @@ const DESCRIPTIONS: &[(&str, &str)] = &[
     (
         "inboxd_runway_seconds",
         "Seconds until the partitions that were created in advance are used up.",
+    ),
+    (
+        "inboxd_ahead_seconds",
+        "The setting `ahead` in seconds: the shortest runway of an inbox that lacks no partition.",
     ),
     ("inboxd_size_bytes", "Size of an inbox on disk, in bytes."),
     (
@@ -94,14 +100,21 @@ fn record_all(snapshots: &SnapshotsByName) {
         if let Some(name) = name {
             labels = labels.with("database", name);
         }
-        record_database(&labels, snapshot);
-        for inbox in &snapshot.inboxes {
-            record_inbox(&labels.with("inbox", &inbox.name), inbox);
+        record_health(&labels, snapshot);
+        if is_current(snapshot) {
+            record_figures(&labels, snapshot);
         }
     }
 }
 
-fn record_database(labels: &Labels, snapshot: &Snapshot) {
+/// Whether the snapshot's figures are those of now, and not the last known ones.
+fn is_current(snapshot: &Snapshot) -> bool {
+    let mut kinds = snapshot.problems.iter().map(|problem| problem.kind);
+    !snapshot.stale && !kinds.any(|kind| kind == ProblemKind::StuckTask)
+}
+
+/// Records what is known even while the database cannot be read.
+fn record_health(labels: &Labels, snapshot: &Snapshot) {
     record_status(labels, "inboxd_status", snapshot.status);
     for severity in [Status::Warning, Status::Failing] {
         let count = snapshot
@@ -113,26 +126,39 @@ fn record_database(labels: &Labels, snapshot: &Snapshot) {
             .with("severity", severity)
             .set_gauge("inboxd_problems", count as i64);
     }
+    for inbox in &snapshot.inboxes {
+        let labels = labels.with("inbox", &inbox.name);
+        record_status(&labels, "inboxd_inbox_status", inbox.status);
+    }
 
     labels.set_flag("inboxd_database_up", !snapshot.stale);
-    labels.set_flag("inboxd_paused", snapshot.paused.is_some());
-
     if let Some(observed_at) = snapshot.observed_at {
         labels.set_gauge("inboxd_observed_timestamp_seconds", observed_at.timestamp());
     }
+}
+
+fn record_figures(labels: &Labels, snapshot: &Snapshot) {
+    labels.set_flag("inboxd_paused", snapshot.paused.is_some());
     if let Some(run) = &snapshot.last_run
         && let Some(finished_at) = run.finished_at
     {
         labels.set_gauge("inboxd_last_run_timestamp_seconds", finished_at.timestamp());
     }
+    for inbox in &snapshot.inboxes {
+        record_inbox(&labels.with("inbox", &inbox.name), inbox);
+    }
 }
 
-/// Records the figures of an inbox. A figure that is unknown has no series.
 fn record_inbox(labels: &Labels, inbox: &InboxView) {
-    record_status(labels, "inboxd_inbox_status", inbox.status);
+    // Nothing is known about a table that is not an inbox.
+    let Some(policy) = &inbox.policy else {
+        return;
+    };
 
+    let ahead_seconds = i64::from(policy.ahead) * SECONDS_PER_DAY;
     let figures = [
         ("inboxd_runway_seconds", inbox.runway_seconds),
+        ("inboxd_ahead_seconds", Some(ahead_seconds)),
         ("inboxd_size_bytes", inbox.bytes),
         ("inboxd_dead_rows", inbox.dead_rows),
         ("inboxd_vacuums", inbox.vacuums),

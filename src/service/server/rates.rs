@@ -14,6 +14,9 @@ use crate::service::{
 
 /// Running totals are kept this long: an hour for the chart, and a margin for its first minute.
 const KEEP_TOTALS: TimeDelta = TimeDelta::minutes(62);
+/// After this long without a total, the chart begins again instead of showing minutes without
+/// messages. Health checks are at most a minute apart.
+const LONGEST_GAP: TimeDelta = TimeDelta::minutes(2);
 const CHART_MINUTES: i64 = 60;
 const MILLISECONDS_PER_MINUTE: u64 = 60_000;
 
@@ -21,6 +24,8 @@ const MILLISECONDS_PER_MINUTE: u64 = 60_000;
 #[derive(Default)]
 pub(super) struct Rates {
     last_statistics: StatisticsByTable,
+    /// The start time of the server that `last_statistics` came from.
+    server_started_at: DateTime<Utc>,
     timelines: HashMap<QualifiedName, Timeline>,
 }
 
@@ -37,10 +42,14 @@ struct Total {
 }
 
 /// The messages and duplicates between two health checks.
+#[derive(Default)]
 struct Counts {
     messages: u64,
     duplicates: u64,
 }
+
+/// A table's statistics at the last health check, and now.
+type Readings<'a> = (&'a Statistics, &'a Statistics);
 
 impl Rates {
     /// Adds the table statistics of one health check, and writes the resulting rates into `views`.
@@ -52,6 +61,12 @@ impl Rates {
     ) {
         self.timelines
             .retain(|name, _| views.iter().any(|view| view.name == *name));
+
+        // Each server has its own statistics, so the difference between two would be no traffic.
+        if observation.server.started_at != self.server_started_at {
+            self.server_started_at = observation.server.started_at;
+            self.last_statistics.clear();
+        }
 
         // `InboxView::all` lists the inboxes in the same order, and unusable tables after them.
         for (inbox, view) in observation.inboxes.iter().zip(views) {
@@ -71,19 +86,22 @@ impl Rates {
     /// Counts the messages and duplicates since the last check. A table that is new since then has
     /// no earlier statistics, and is left out.
     fn count_inbox(&self, inbox: &Inbox, statistics: &StatisticsByTable) -> Counts {
-        let growth_of = |oid| {
-            let before = self.last_statistics.get(oid)?;
-            let now = statistics.get(oid)?;
-            Some(growth(before, now))
-        };
-        let growth_of_partitions: Vec<Statistics> = inbox
+        let readings_of = |oid| Some((self.last_statistics.get(oid)?, statistics.get(oid)?));
+        let partitions: Vec<_> = inbox
             .attached()
-            .filter_map(|partition| growth_of(&partition.oid))
+            .filter_map(|partition| readings_of(&partition.oid))
             .collect();
         // Count scans of the current filter table only: a run scans the old one to rebuild it.
-        let guard_calls = current_filter_table(inbox)
-            .and_then(|table| growth_of(&table.oid))
-            .map_or(0, |growth| growth.scans);
+        let filter = current_filter_table(inbox).and_then(|table| readings_of(&table.oid));
+        if partitions.iter().copied().chain(filter).any(was_reset) {
+            return Counts::default();
+        }
+
+        let growth_of_partitions: Vec<Statistics> = partitions.into_iter().map(growth).collect();
+        let guard_calls = match inbox.guard {
+            Some(_) => filter.map(|readings| growth(readings).scans),
+            None => Some(0),
+        };
         count_messages(&growth_of_partitions, guard_calls)
     }
 }
@@ -98,6 +116,9 @@ impl Timeline {
             duplicates: last.duplicates + counts.duplicates,
         };
 
+        if at - last.at > LONGEST_GAP {
+            self.0.clear();
+        }
         // Drop old totals, and totals from the future if the clock was set back.
         self.0
             .retain(|old| at - KEEP_TOTALS < old.at && old.at < at);
@@ -130,13 +151,14 @@ impl Timeline {
 }
 
 /// Counts the new messages and duplicates between two checks. `partitions` has the increase of each
-/// partition's statistics, and `guard_calls` the increase of index scans on the filter.
+/// partition's statistics, and `guard_calls` the increase of index scans on the filter, if known.
 ///
 /// 1. The guard trigger scans the filter once per row. Scans without an insert are duplicates, up
 ///    to the number of stored rows that were fetched. The rest were refused for other reasons.
 /// 2. Inserts count only up to the increase in live rows, which excludes rolled-back inserts.
 /// 3. A duplicate of an earlier day moves a row to today. That insert is not a new message.
-fn count_messages(partitions: &[Statistics], guard_calls: i64) -> Counts {
+///    While duplicates cannot be counted, every row that has left a partition may be one.
+fn count_messages(partitions: &[Statistics], guard_calls: Option<i64>) -> Counts {
     let mut inserted = 0;
     let mut fetched = 0;
     let mut committed = 0;
@@ -150,12 +172,12 @@ fn count_messages(partitions: &[Statistics], guard_calls: i64) -> Counts {
         removed += (-partition.live).clamp(0, partition.deleted);
     }
 
-    let duplicates = (guard_calls - inserted).clamp(0, fetched);
-    let moved = removed.min(duplicates);
+    let duplicates = guard_calls.map(|calls| (calls - inserted).clamp(0, fetched));
+    let moved = removed.min(duplicates.unwrap_or(removed));
     let messages = (committed - moved).max(0);
     Counts {
         messages: messages.unsigned_abs(),
-        duplicates: duplicates.unsigned_abs(),
+        duplicates: duplicates.unwrap_or(0).unsigned_abs(),
     }
 }
 
@@ -179,7 +201,7 @@ fn write_rates(view: &mut InboxView, inbox: &Inbox, timeline: &Timeline, latest:
     view.set_rates(messages, duplicates);
 
     view.messages = Some(latest.messages);
-    if inbox.guard.is_some() {
+    if inbox.filter().is_some() {
         view.duplicates = Some(latest.duplicates);
     }
     view.last_hour = timeline.messages_per_minute(latest.at);
@@ -200,17 +222,30 @@ fn current_filter_table(inbox: &Inbox) -> Option<&Relation> {
     inbox.parent.guard_relation(&name)
 }
 
-/// Returns the increase of a table's statistics between two checks. A reset counts as no increase.
-fn growth(before: &Statistics, now: &Statistics) -> Statistics {
-    Statistics {
-        // Unlike the counters below, the number of live rows can fall without a reset.
+/// Whether a counter has fallen, as after a crash or `pg_stat_reset()`.
+fn was_reset((before, now): Readings<'_>) -> bool {
+    now.inserted < before.inserted
+        || now.deleted < before.deleted
+        || now.scans < before.scans
+        || now.fetched < before.fetched
+}
+
+/// Returns the increase of a table's statistics between two checks.
+fn growth((before, now): Readings<'_>) -> Statistics {
+    let mut growth = Statistics {
         live: now.live - before.live,
-        inserted: (now.inserted - before.inserted).max(0),
-        deleted: (now.deleted - before.deleted).max(0),
-        scans: (now.scans - before.scans).max(0),
-        fetched: (now.fetched - before.fetched).max(0),
+        inserted: now.inserted - before.inserted,
+        deleted: now.deleted - before.deleted,
+        scans: now.scans - before.scans,
+        fetched: now.fetched - before.fetched,
         ..Statistics::default()
+    };
+    // After a reset, the live rows of an earlier day stay at 0 until an analyze raises them. They
+    // then do not show whether its deletes were committed, so assume that they were.
+    if growth.inserted == 0 && (now.live == 0 || growth.live > 0) {
+        growth.live = -growth.deleted;
     }
+    growth
 }
 
 /// Returns the reason why the statistics do not show an inbox's messages, if there is one.

@@ -1,12 +1,18 @@
 //! The counts of messages, duplicates, dead rows and vacuums are true, or say why they are unknown.
 
+use std::collections::BTreeSet;
+
 use crate::support::{
-    Database, Server, Service, eventually,
+    Database, Proxy, Server, Service, eventually,
     scenario::{Scenario, attempt, insert},
 };
 
+async fn metrics(service: &Service) -> String {
+    service.send("GET", "/metrics").await.text().await.unwrap()
+}
+
 async fn metric(service: &Service, name: &str) -> i64 {
-    let text = service.send("GET", "/metrics").await.text().await.unwrap();
+    let text = metrics(service).await;
     let line = text
         .lines()
         .find(|line| line.starts_with(&format!("inboxd_{name}{{")));
@@ -29,22 +35,30 @@ async fn send(scenario: &Scenario, numbers: std::ops::Range<u32>, end: &str) {
     scenario.admin.wait_for_statistics().await;
 }
 
-#[tokio::test]
-async fn only_committed_messages_and_real_duplicates_are_counted() {
+/// The new messages and the duplicates, after the next health check.
+async fn counts(scenario: &Scenario, service: &Service) -> (i64, i64) {
+    let now = scenario.server.clock.now();
+    service.status_after("/observed_at", now).await;
+    (
+        metric(service, "messages_total").await,
+        metric(service, "duplicates_total").await,
+    )
+}
+
+/// An inbox that has received the messages 0 to 99 yesterday.
+async fn second_day() -> Scenario {
     let scenario = Scenario::on(Server::start(&[("autovacuum", "off")])).await;
     scenario.ok(&["init"]).await;
-    send(&scenario, 0..20, "commit").await;
+    send(&scenario, 0..100, "commit").await;
     scenario.live_days(1).await;
+    scenario
+}
+
+#[tokio::test]
+async fn only_committed_messages_and_real_duplicates_are_counted() {
+    let scenario = second_day().await;
     let service = scenario.serve().await;
-    let counts = async || {
-        service
-            .status_after("/observed_at", scenario.server.clock.now())
-            .await;
-        (
-            metric(&service, "messages_total").await,
-            metric(&service, "duplicates_total").await,
-        )
-    };
+    let counts = async || counts(&scenario, &service).await;
 
     // A check in the middle of a session's report would see a part of it.
     service.signal("STOP");
@@ -73,6 +87,107 @@ async fn only_committed_messages_and_real_duplicates_are_counted() {
         (metric(&service, "vacuums").await == 1).then_some(())
     })
     .await;
+}
+
+#[tokio::test]
+async fn after_a_loss_of_the_statistics_a_duplicate_of_yesterday_is_not_a_new_message() {
+    let scenario = second_day().await;
+    let service = scenario.serve().await;
+    let reset = async || {
+        scenario.admin.execute("select pg_stat_reset()").await;
+        scenario.admin.wait_for_statistics().await;
+    };
+    let redeliver = async |numbers, then: &str| {
+        service.signal("STOP");
+        send(&scenario, numbers, "commit").await;
+        scenario.admin.execute(then).await;
+        scenario.admin.wait_for_statistics().await;
+        service.signal("CONT");
+        counts(&scenario, &service).await
+    };
+
+    reset().await;
+    assert_eq!(counts(&scenario, &service).await, (0, 0));
+    assert_eq!(redeliver(0..30, "select").await, (0, 30));
+    let analyze = "analyze inbox_2027_03_01";
+    assert_eq!(redeliver(30..40, analyze).await, (0, 40));
+
+    // No health check sees the statistics between this reset and the duplicates.
+    service.signal("STOP");
+    reset().await;
+    assert_eq!(redeliver(40..90, "select").await.0, 0);
+
+    scenario.server.crash();
+    service.wait_for_status("failing").await;
+    scenario.server.resume();
+    service.wait_for_status("healthy").await;
+    let (_, duplicates) = counts(&scenario, &service).await;
+    assert_eq!(redeliver(90..100, "select").await, (0, duplicates + 10));
+    assert_eq!(redeliver(100..105, "select").await, (5, duplicates + 10));
+}
+
+#[tokio::test]
+async fn a_detour_to_a_standby_is_no_traffic() {
+    let scenario = second_day().await;
+    let standby = scenario.server.standby();
+    let proxy = Proxy::start(scenario.server.port).await;
+    let database = Database::on_port(proxy.port, "postgres");
+    let service = scenario.serve_on(&database).await;
+    assert_eq!(counts(&scenario, &service).await, (0, 0));
+
+    // A URL with two hosts leads to the standby in the same way.
+    proxy.redirect(standby.port);
+    scenario.server.stop();
+    eventually("the standby is checked", async || {
+        let status = service.status().await?;
+        (status["stale"] == false && status["status"] == "failing").then_some(())
+    })
+    .await;
+    let on_standby = metrics(&service).await;
+    scenario.server.resume();
+    proxy.redirect(scenario.server.port);
+    service.wait_for_status("healthy").await;
+
+    assert_eq!(counts(&scenario, &service).await, (0, 0));
+    for name in ["messages_total", "dead_rows", "vacuums"] {
+        assert!(!on_standby.contains(name), "{on_standby}");
+    }
+}
+
+#[tokio::test]
+async fn during_an_outage_no_figure_is_repeated_and_afterwards_the_counters_catch_up() {
+    let scenario = Scenario::empty().await;
+    scenario.ok(&["init", "--ahead=1"]).await;
+    let service = scenario.serve().await;
+    let ahead = metrics(&service).await;
+
+    scenario.admin.execute("alter role app nologin").await;
+    let disconnect = "select pg_terminate_backend(pid) from pg_stat_activity where usename = 'app'";
+    scenario.admin.execute(disconnect).await;
+    eventually("the database cannot be read", async || {
+        (service.status().await?["stale"] == true).then_some(())
+    })
+    .await;
+    let text = metrics(&service).await;
+    let names = text.lines().filter_map(|line| line.strip_prefix("inboxd_"));
+    let names = BTreeSet::from_iter(names.filter_map(|line| line.split(['{', ' ']).next()));
+    let expected = [
+        "build_info",
+        "database_up",
+        "inbox_status",
+        "observed_timestamp_seconds",
+        "problems",
+        "status",
+    ];
+    assert_eq!(names, expected.into());
+    let one_day = r#"inboxd_ahead_seconds{inbox="public.inbox"} 86400"#;
+    assert!(ahead.lines().any(|line| line == one_day), "{ahead}");
+
+    service.signal("STOP");
+    scenario.admin.execute("alter role app login").await;
+    send(&scenario, 10..20, "commit").await;
+    service.signal("CONT");
+    assert_eq!(counts(&scenario, &service).await, (10, 0));
 }
 
 #[tokio::test]
