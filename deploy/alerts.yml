@@ -17,8 +17,12 @@ groups:
             shows most causes too, but can miss blocked consumers.
 
       # By default, partitions are created a week ahead, so this fires five days after that stops.
+      # An inbox that has as many days as its setting `ahead` asks for is left out.
       - alert: InboxdRunwayShort
-        expr: min by (namespace, job, database, inbox) (inboxd_runway_seconds) < 2 * 86400
+        expr: >-
+          min by (namespace, job, database, inbox) (
+          inboxd_runway_seconds unless inboxd_runway_seconds >= inboxd_ahead_seconds
+          ) < 2 * 86400
         for: 15m
         labels: { severity: warning }
         annotations:
@@ -53,15 +57,19 @@ groups:
             the instance, unless it reports that the clock of the database server is wrong.
 
       # Compares traffic with the last six hours and with the same time yesterday, so that a quiet
-      # night does not raise an alert.
+      # night does not raise an alert. The last condition requires that an instance has been
+      # counting for almost all of the 30 minutes, which it cannot do without the database.
       - alert: InboxdTrafficStopped
         expr: >-
           max by (namespace, job, database, inbox) (increase(inboxd_messages_total[30m])) == 0
           and
           max by (namespace, job, database, inbox) (increase(inboxd_messages_total[6h])) > 1000
-          unless
+          and
           max by (namespace, job, database, inbox) (increase(inboxd_messages_total[30m] offset 1d))
-          < 100
+          >= 100
+          and
+          count_over_time(max by (namespace, job, database, inbox) (inboxd_messages_total)[30m:1m])
+          >= 28
         for: 5m
         labels: { severity: warning }
         annotations:

@@ -56,6 +56,24 @@ tests:
                 inboxd has been reporting a warning for an hour.
                 Open the web UI or run `inboxd status` for the cause and the remedy.
 
+  - name: a short runway is an alert only if it is shorter than the policy asks for
+    interval: 1m
+    input_series:
+      - { series: 'inboxd_ahead_seconds{inbox="one day"}', values: 86400x60 }
+      - { series: 'inboxd_runway_seconds{inbox="one day"}', values: 90000-60x60 }
+      - { series: 'inboxd_ahead_seconds{inbox="one day, late"}', values: 86400x60 }
+      - { series: 'inboxd_runway_seconds{inbox="one day, late"}', values: 86400-60x60 }
+      - { series: 'inboxd_ahead_seconds{inbox="a week, late"}', values: 604800x60 }
+      - { series: 'inboxd_runway_seconds{inbox="a week, late"}', values: 500000-60x60 }
+      - { series: 'inboxd_ahead_seconds{inbox="a week, short"}', values: 604800x60 }
+      - { series: 'inboxd_runway_seconds{inbox="a week, short"}', values: 170000-60x60 }
+    promql_expr_test:
+      - expr: count by (inbox) (ALERTS{alertname="InboxdRunwayShort",alertstate="firing"})
+        eval_time: 1h
+        exp_samples:
+          - { labels: '{inbox="one day, late"}', value: 1 }
+          - { labels: '{inbox="a week, short"}', value: 1 }
+
   - name: one of two databases is failing
     interval: 1m
     input_series:
@@ -135,6 +153,35 @@ tests:
         values: _x151 0+500x149 74500x12
     alert_rule_test:
       - { alertname: InboxdTrafficStopped, eval_time: 26h }
+
+  - name: the first quiet evening raises nothing
+    interval: 5m
+    input_series:
+      - { series: 'inboxd_messages_total{inbox="new"}', values: 0+500x96 48000x12 }
+    alert_rule_test:
+      - { alertname: InboxdTrafficStopped, eval_time: 9h }
+
+  - name: traffic has not stopped if inboxd could not count it
+    interval: 1m
+    input_series:
+      # The last ten minutes before the outage are quiet.
+      - { series: 'inboxd_messages_total{inbox="down"}', values: 0+100x1500 150000x9 stale }
+      - series: 'inboxd_messages_total{inbox="restarted"}'
+        values: 0+100x1470 stale _x54 0x20
+    promql_expr_test:
+      - expr: count_over_time(ALERTS{alertname="InboxdTrafficStopped"}[2h])
+        eval_time: 25h45m
+
+  - name: traffic that stops is an alert, although the pod is replaced meanwhile
+    interval: 1m
+    input_series:
+      - series: 'inboxd_messages_total{inbox="a",pod="old"}'
+        values: 0+100x1500 150000x19 stale
+      - { series: 'inboxd_messages_total{inbox="a",pod="new"}', values: _x1522 0x30 }
+    promql_expr_test:
+      - expr: count(ALERTS{alertname="InboxdTrafficStopped",alertstate="firing"})
+        eval_time: 25h36m
+        exp_samples: [{ labels: '{}', value: 1 }]
 
   - name: an alert comes once and in time, although two replicas report it and are replaced
     interval: 1m

@@ -2,6 +2,7 @@
 
 use std::{collections::BTreeSet, process::Stdio};
 
+use serde_json::{Value, json};
 use tokio::{io::AsyncWriteExt, process::Command, time::timeout};
 
 use crate::support::{
@@ -54,6 +55,45 @@ async fn the_metrics_are_well_formed_and_include_those_of_the_alerts_and_the_das
             "{name} in {metrics}"
         );
     }
+}
+
+#[tokio::test]
+async fn no_panel_of_the_dashboard_has_data_after_inboxd_has_died() {
+    let dashboard = include_str!("../../deploy/dashboard.json");
+    let dashboard: Value = serde_json::from_str(dashboard).unwrap();
+    let mut metrics = BTreeSet::new();
+    let mut checks = Vec::new();
+    for panel in dashboard["panels"].as_array().unwrap() {
+        let target = &panel["targets"][0];
+        let mut query = target["expr"].as_str().unwrap().to_owned();
+        for variable in ["$namespace", "$job", "$database"] {
+            query = query.replace(variable, ".*");
+        }
+        let words = query.split(['(', '{', ' ']);
+        let names = words.filter(|word| word.starts_with("inboxd_"));
+        metrics.extend(names.map(str::to_owned));
+        // Of a range query, Grafana's stat panel shows the last value in the dashboard's period.
+        if panel["type"] == "stat" && target["instant"] != true {
+            query = format!("last_over_time(({query})[24h:1m])");
+        }
+
+        let expr = format!("count({query})");
+        let one_series = json!([{ "labels": "{}", "value": 1 }]);
+        checks.push(json!({ "expr": expr, "eval_time": "30m", "exp_samples": one_series }));
+        checks.push(json!({ "expr": expr, "eval_time": "40m", "exp_samples": [] }));
+    }
+
+    let until_death = |name| {
+        let series = format!(r#"{name}{{status="warning"}}"#);
+        json!({ "series": series, "values": "0x30 stale" })
+    };
+    let series = Vec::from_iter(metrics.iter().map(until_death));
+    let test = json!({ "interval": "1m", "input_series": series, "promql_expr_test": checks });
+    let file = tempfile::NamedTempFile::new().unwrap();
+    std::fs::write(&file, json!({ "tests": [test] }).to_string()).unwrap();
+    let mut promtool = Command::new("promtool");
+    promtool.args(["test", "rules"]).arg(file.path());
+    succeeded(promtool.output().await.expect("promtool: run tests/setup"));
 }
 
 #[tokio::test]
