@@ -1,4 +1,4 @@
-//! The consequence and the remedy of each defect, such as a disabled trigger or a missing key.
+//! The description of each defect, such as a disabled trigger or a missing key. See [`describe`].
 //!
 //! A remedy that can remove data, or that lifts a restriction which a person may have set, says so
 //! before its command. Every other remedy is a plain order.
@@ -16,7 +16,8 @@ use crate::service::{
         TableObject,
     },
     inspect::{SubscriberRisk, UnusableTable},
-    postgres::{Sql, remedy_sql},
+    plan::Phase,
+    postgres::{Sql, ddl::comments, remedy_sql},
     run::command::Command,
 };
 
@@ -25,20 +26,22 @@ const IF_RETIRED: &str = "If this restriction is meant to keep all consumers off
 const IN_CONSUMER: &str = "Any logic that you still need belongs in the consumer";
 const UNCONFIGURE: &str = "remove it from inboxd's configuration, restart the service";
 const USE_NEWEST: &str = "Use the newest version of inboxd that has been used with this database.";
+const NOT_MAINTAINED: &str =
+    "inboxd does not maintain this table: it neither creates nor removes partitions.";
+const LEFT_ALONE: &str = "inboxd leaves this table alone. If consumers use it, their inserts can \
+    fail, and messages can be processed twice.";
 
-/// Returns the problem that reports a defect.
-pub(super) fn defect_problem(defect: &Defect, inbox: &QualifiedName, inboxd: &Command) -> Problem {
-    let (severity, kind) = severity_and_kind(defect);
-    let problem = Problem::new(kind, severity, defect).detail(consequence(defect));
-    match remedy(defect, inbox, inboxd) {
-        Some(remedy) => problem.remedy(remedy),
-        None => problem,
-    }
+/// How a defect ends.
+enum Cure {
+    /// A maintenance run repairs it in this phase. `plan/repair.rs` plans the step.
+    Repair(Phase),
+    /// An operator follows this remedy.
+    Remedy(String),
 }
 
-/// Like [`defect_problem`]. If the remedy is to adopt the table again, it states the former policy.
+/// Like [`describe`]. If the remedy is to adopt the table again, it states the former policy.
 pub(crate) fn problem_with_former_policy(table: &UnusableTable, inboxd: &Command) -> Problem {
-    let mut problem = defect_problem(&table.defect, &table.name, inboxd);
+    let (mut problem, _) = describe(&table.defect, &table.name, inboxd);
     let needs_adoption = matches!(
         table.defect,
         Defect::NoTable
@@ -73,306 +76,339 @@ fn describe_former_policy(inbox: &QualifiedName, policy: &Policy) -> String {
     )
 }
 
-fn severity_and_kind(defect: &Defect) -> (Status, Kind) {
-    use Status::{Failing, Warning};
+/// Describes each defect by its severity, its kind, its consequence and its cure. If a run repairs
+/// the defect, the problem has no remedy yet, and comes with the phase of that repair.
+pub(super) fn describe(
+    defect: &Defect,
+    inbox: &QualifiedName,
+    inboxd: &Command,
+) -> (Problem, Option<Phase>) {
+    use Cure::{Remedy, Repair};
+
+    let problem = |severity, kind, consequence: &str, cure| {
+        let problem = Problem::new(kind, severity, defect).detail(consequence);
+        match cure {
+            Repair(phase) => (problem, Some(phase)),
+            Remedy(remedy) => (problem.remedy(remedy), None),
+        }
+    };
+    let failing = |kind, consequence: &str, cure| problem(Status::Failing, kind, consequence, cure);
+    let warning = |kind, consequence: &str, cure| problem(Status::Warning, kind, consequence, cure);
+    let inserts_fail = |kind, remedy| failing(kind, "Inserts fail.", Remedy(remedy));
+    let unmaintained = |remedy| failing(Kind::UnusableTable, NOT_MAINTAINED, Remedy(remedy));
+    let [init, run, adopt, dry_run, unmanage] =
+        ["init", "run", "adopt", "adopt --dry-run", "unmanage"]
+            .map(|command| inboxd.with(command).with_inbox(inbox));
 
     match defect {
-        Defect::NoTable | Defect::Renamed(_) => (Failing, Kind::MissingTable),
-        Defect::Lookalike(Likeness::Copy) => (Warning, Kind::UnusableTable),
-        Defect::NotManaged
-        | Defect::Lookalike(_)
-        | Defect::Unreadable(_)
-        | Defect::OtherPartitionKey(_)
-        | Defect::UnknownKey
-        | Defect::OldVersion { .. }
-        | Defect::NewerVersion
-        | Defect::TakenOverByCitus(_)
-        | Defect::RenamedDayColumn(_) => (Failing, Kind::UnusableTable),
-        Defect::UnreadablePolicy => (Warning, Kind::Unreadable),
-        Defect::Guard(_) => (Failing, Kind::Guard),
-        Defect::MissingChangeTrigger(_) => (Warning, Kind::ChangeTrigger),
-        Defect::MissingCtidCheck => (Warning, Kind::CtidCheck),
-        Defect::UnprotectedPartitions(_) => (Warning, Kind::RowSecurity),
-        Defect::WrongIdentity(_) => (Warning, Kind::ReplicaIdentity),
-        Defect::MissingKey { .. } => (Failing, Kind::MissingKey),
-        Defect::OtherUniqueIndexes(_) => (Failing, Kind::ForeignIndex),
-        Defect::BeforeTriggers(_) => (Failing, Kind::ForeignTrigger),
-        Defect::AfterTriggers(_) => (Warning, Kind::AfterTrigger),
-        Defect::Rules(_) => (Failing, Kind::ForeignRule),
-        Defect::PartitionConstraints(_) => (Failing, Kind::ForeignConstraint),
-        Defect::UnmarkedPartitions(_) => (Warning, Kind::Unmarked),
-        Defect::ExhaustedSequences(_) => (Failing, Kind::Sequence),
-        Defect::UnloggedPartitions(_) => (Failing, Kind::Unlogged),
-        Defect::ForcedRowSecurity => (Failing, Kind::RowSecurity),
-        Defect::DefaultPartition(_) => (Warning, Kind::DefaultPartition),
-        Defect::IncomingForeignKeys(_) => (Warning, Kind::ForeignKey),
-        Defect::OtherOwner { .. } => (Failing, Kind::OtherOwner),
-        Defect::NoAccess(_) => (Failing, Kind::Access),
-        Defect::ClosedDatabase { .. } => (Failing, Kind::ClosedDatabase),
-        Defect::HarmfulSetting { .. } => (Failing, Kind::Setting),
-    }
-}
-
-/// Returns what the defect means for messages or maintenance. It becomes the detail of the problem.
-fn consequence(defect: &Defect) -> String {
-    let text = match defect {
-        Defect::NoTable
-        | Defect::Renamed(_)
-        | Defect::RenamedDayColumn(_)
-        | Defect::ExhaustedSequences(_) => "Inserts fail.",
-        Defect::NotManaged
-        | Defect::Unreadable(_)
-        | Defect::OtherPartitionKey(_)
-        | Defect::UnknownKey
-        | Defect::OldVersion { .. }
-        | Defect::NewerVersion => {
-            "inboxd does not maintain this table: it neither creates nor removes partitions."
+        Defect::NoTable => inserts_fail(
+            Kind::MissingTable,
+            format!(
+                "To create the table with the default columns, run {init}, with the same \
+                 --partition-by and --consumer-roles as before. If it needs other columns, create \
+                 it yourself, and adopt it. Both commands keep its former policy. Do not unmanage \
+                 a table that may be restored: that drops the inbox's functions, which a dump of \
+                 the table alone needs. If the table was dropped for good, {UNCONFIGURE}, and run \
+                 {unmanage}."
+            ),
+        ),
+        Defect::Renamed(renamed) => inserts_fail(
+            Kind::MissingTable,
+            format!(
+                "Use the name {renamed} in inboxd's settings and in the consumers, or restore its \
+                 old name. A new inbox named {inbox} would accept the messages in {renamed} again. \
+                 If you want one nevertheless, first give up the name with {unmanage}."
+            ),
+        ),
+        Defect::NotManaged | Defect::OtherPartitionKey(_) => unmaintained(format!(
+            "Correct inboxd's settings, or run {dry_run} to check whether the table can be \
+             converted into an inbox. If it was created anew, by hand or by a tool such as Citus's \
+             alter_distributed_table, adopt it and restore its retention holds. If the table is \
+             meant to be an ordinary table, {UNCONFIGURE}, and run {unmanage}."
+        )),
+        Defect::Lookalike(Likeness::FormerName(renamed)) => failing(
+            Kind::UnusableTable,
+            LEFT_ALONE,
+            Remedy(format!(
+                "If consumers use this table by mistake, rename it, and give its name back to \
+                 {renamed}. If no consumer uses it, run {unmanage} to end this report. To make it \
+                 an inbox of its own, begin with {dry_run}."
+            )),
+        ),
+        Defect::Lookalike(likeness @ (Likeness::PresentDays | Likeness::Copy)) => {
+            let remedy = format!(
+                "If it is an archive or a copy that no consumer uses, run {unmanage}, which \
+                 removes only inboxd's comments from it. If consumers use it, run {adopt}. It then \
+                 becomes an inbox with the former policy, and its old partitions expire."
+            );
+            if *likeness == Likeness::Copy {
+                warning(Kind::UnusableTable, LEFT_ALONE, Remedy(remedy))
+            } else {
+                failing(Kind::UnusableTable, LEFT_ALONE, Remedy(remedy))
+            }
         }
-        Defect::Lookalike(_) => {
-            "inboxd leaves this table alone. If consumers use it, their inserts can fail, and \
-             messages can be processed twice."
-        }
-        Defect::TakenOverByCitus(_) => {
+        Defect::Unreadable(_) => unmaintained(
+            "Revert the last migration of this table, and report the error as a bug in inboxd."
+                .into(),
+        ),
+        Defect::NewerVersion => unmaintained(USE_NEWEST.into()),
+        Defect::OldVersion { guard, policy } => unmaintained(format!(
+            "Stop all processes of the old version, and run `{sql}`. Afterwards, run {run} to \
+             reinstall the inbox's functions. The messages, the policy and the retention holds are \
+             kept.",
+            sql = remedy_sql::replace_old_state(inbox, guard.as_ref(), policy.as_ref())
+        )),
+        Defect::RenamedDayColumn(name) => inserts_fail(
+            Kind::UnusableTable,
+            sql_remedy([remedy_sql::rename_day_column(inbox, name)]),
+        ),
+        Defect::UnknownKey => unmaintained(
+            "Restore the message key's columns and the trigger inboxd_key from a backup.".into(),
+        ),
+        Defect::TakenOverByCitus(foreign_keys) => failing(
+            Kind::UnusableTable,
             "The guard trigger checks each insert for a duplicate in other partitions. Because it \
              does not work under Citus, the insert of a duplicate can fail with an error instead \
              of being skipped. In addition, inboxd does not maintain this table: it neither \
-             creates nor removes partitions."
-        }
-        Defect::UnreadablePolicy => {
-            "The policy (the retention period and other rules stored with the inbox) is damaged, \
-             or was written by another version of inboxd. Until inboxd can read the policy, the \
-             configured settings have no effect, and no partition is removed."
-        }
-        Defect::Guard(damage) if damage.can_double_messages() => {
+             creates nor removes partitions.",
+            Remedy(advice_on_citus(foreign_keys, &adopt)),
+        ),
+
+        Defect::Guard(damage) if damage.can_double_messages() => failing(
+            Kind::Guard,
             "This problem affects the guard trigger, which checks each insert for a duplicate in \
-             other partitions. Inserts can fail, and messages can be processed twice."
-        }
-        Defect::Guard(_) => {
+             other partitions. Inserts can fail, and messages can be processed twice.",
+            Repair(Phase::RepairGuard),
+        ),
+        Defect::Guard(_) => failing(
+            Kind::Guard,
             "This problem affects the guard trigger, which checks each insert for a duplicate in \
-             other partitions. Inserts can fail."
-        }
-        Defect::PartitionConstraints(_) => "Inserts can fail by violating the constraint.",
-        Defect::MissingChangeTrigger(_) => {
+             other partitions. Inserts can fail.",
+            Repair(Phase::RepairGuard),
+        ),
+        Defect::MissingChangeTrigger(_) => warning(
+            Kind::ChangeTrigger,
             "The trigger inboxd_change is missing or was changed, so inboxd may not notice that a \
-             partition is truncated."
-        }
-        Defect::MissingCtidCheck => {
+             partition is truncated.",
+            Repair(Phase::Configure),
+        ),
+        Defect::MissingCtidCheck => warning(
+            Kind::CtidCheck,
             "The trigger inboxd_update or inboxd_delete is missing or was changed. These triggers \
              reject updates and deletes that select rows by ctid alone, because a ctid is unique \
              only within one partition. Such a statement may now change unrelated rows in other \
-             partitions."
-        }
-        Defect::UnprotectedPartitions(days) => &format!(
-            "The inbox's row-level security policies do not apply when a partition is queried \
-             directly. A role that may read {} directly can therefore see rows that the policies \
-             hide.",
-            format::list(days)
+             partitions.",
+            Repair(Phase::Adjust),
         ),
-        Defect::WrongIdentity(tables) => &format!(
-            "The replica identity of {} is unsuitable for replicating updates and deletes. \
-             Duplicates can be affected too, because inboxd can move a duplicate's stored row to \
-             another partition, and PostgreSQL replicates that move as a delete and an insert. The \
-             wrong replica identity can therefore make the insert of a duplicate fail with an \
-             error, or can stop a logical replication subscriber.",
-            format::list(tables)
+        Defect::UnprotectedPartitions(days) => warning(
+            Kind::RowSecurity,
+            &format!(
+                "The inbox's row-level security policies do not apply when a partition is queried \
+                 directly. A role that may read {} directly can therefore see rows that the \
+                 policies hide.",
+                format::list(days)
+            ),
+            Repair(Phase::Adjust),
         ),
-        Defect::MissingKey { .. } => {
+        Defect::WrongIdentity(tables) => warning(
+            Kind::ReplicaIdentity,
+            &format!(
+                "The replica identity of {} is unsuitable for replicating updates and deletes. \
+                 Duplicates can be affected too, because inboxd can move a duplicate's stored row \
+                 to another partition, and PostgreSQL replicates that move as a delete and an \
+                 insert. The wrong replica identity can therefore make the insert of a duplicate \
+                 fail with an error, or can stop a logical replication subscriber.",
+                format::list(tables)
+            ),
+            Repair(Phase::Adjust),
+        ),
+        // A run tries to restore the key too, but cannot if a message is stored twice.
+        Defect::MissingKey {
+            key,
+            tables,
+            invalid_key,
+        } => failing(
+            Kind::MissingKey,
             "Duplicates are detected by a conflict in the partition's unique index. Without the \
-             index, messages that are delivered again can be processed twice."
-        }
-        Defect::OtherUniqueIndexes(_) => {
+             index, messages that are delivered again can be processed twice.",
+            Remedy(format!(
+                "The following statements move all but one row of each message into a new table, \
+                 which lists the messages that were processed twice. That table can stop a dump, a \
+                 second attempt, or the subscriber of a publication that includes it. Stop the \
+                 consumers first, and run `{sql}`. Drop the new table once you have reviewed it.",
+                sql = remedy_sql::restore_keys(tables, key, invalid_key.as_deref())
+            )),
+        ),
+
+        Defect::UnreadablePolicy => warning(
+            Kind::Unreadable,
+            "The policy (the retention period and other rules stored with the inbox) is damaged, \
+             or was written by another version of inboxd. Until inboxd can read the policy, the \
+             configured settings have no effect, and no partition is removed.",
+            Remedy(format!(
+                "{USE_NEWEST} If that does not help, correct the policy by hand. It is stored in \
+                 the comment on the partition key column, in the line that begins with \"Managed \
+                 by inboxd:\". Alternatively, delete that line, and the next maintenance run will \
+                 restore the last known policy."
+            )),
+        ),
+        Defect::OtherUniqueIndexes(indexes) => failing(
+            Kind::ForeignIndex,
             "The insert of a new message fails or is skipped if a stored message has the same \
-             values in the columns of the additional index."
-        }
-        Defect::BeforeTriggers(_) => {
+             values in the columns of the additional index.",
+            Remedy(advice_on_foreign_objects(
+                "index",
+                indexes,
+                "In an inbox, only the message key can be unique",
+            )),
+        ),
+        Defect::BeforeTriggers(triggers) => failing(
+            Kind::ForeignTrigger,
             "If the trigger skips a row, the insert reports no inserted row, as it does for a \
              duplicate. The consumer then treats that message as already processed. The trigger \
-             also fires for duplicates."
-        }
-        Defect::AfterTriggers(_) => {
+             also fires for duplicates.",
+            Remedy(advice_on_triggers(triggers)),
+        ),
+        Defect::AfterTriggers(triggers) => warning(
+            Kind::AfterTrigger,
             "When a message from an earlier day is delivered again, inboxd moves its stored row to \
              today's partition. Row-level triggers see this move as a delete and an insert. \
-             Statement-level triggers see it as an update."
-        }
-        Defect::Rules(_) => "Inserts with `on conflict` fail, and other inserts can be lost.",
-        Defect::UnmarkedPartitions(_) => {
+             Statement-level triggers see it as an update.",
+            Remedy(advice_on_triggers(triggers)),
+        ),
+        Defect::Rules(rules) => failing(
+            Kind::ForeignRule,
+            "Inserts with `on conflict` fail, and other inserts can be lost.",
+            Remedy(advice_on_foreign_objects("rule", rules, IN_CONSUMER)),
+        ),
+        Defect::PartitionConstraints(constraints) => failing(
+            Kind::ForeignConstraint,
+            "Inserts can fail by violating the constraint.",
+            Remedy(advice_on_foreign_objects(
+                "constraint",
+                constraints,
+                "If you need the constraint, define it on the inbox table instead of on a \
+                 partition. However, no foreign key may reference the inbox",
+            )),
+        ),
+        Defect::UnmarkedPartitions(partitions) => warning(
+            Kind::Unmarked,
             "inboxd uses the comment to recognise its partitions and to store their state. Without \
              its \"Managed by inboxd\" comment, the partition will never be removed, and inboxd \
-             cannot detect that it has been truncated."
-        }
-        Defect::UnloggedPartitions(_) => {
-            "The rows of an unlogged partition are lost in a crash or a failover."
-        }
-        Defect::ForcedRowSecurity => {
-            "The guard trigger, which detects duplicates, runs as the inbox's owner, and forced \
-             row-level security applies to the owner too. The insert of a duplicate fails with an \
-             error instead of being skipped."
-        }
-        Defect::DefaultPartition(_) => {
-            "inboxd normally detaches an expired partition concurrently before removing it. \
-             PostgreSQL cannot detach partitions concurrently while the table has a default \
-             partition."
-        }
-        Defect::IncomingForeignKeys(_) => {
-            "inboxd removes no partition that a foreign key references, so the inbox keeps \
-             growing. A key to the inbox table references all of its partitions. For each removal, \
-             PostgreSQL would read the referencing table, and block that table's writers meanwhile. \
-             Unless the inbox is partitioned by UUIDv7 ids, a duplicate also moves its stored row, \
-             which then fails or triggers the key's action, such as `on delete cascade`."
-        }
-        Defect::OtherOwner { .. } => "Inserts and maintenance runs can fail.",
-        Defect::NoAccess(lost) => match &lost.last_member_of {
-            Some(group) => &format!(
-                "No member of the consumer role {group} works any more, not counting the inbox's \
-                 owner and its members. The last member that worked was {}.",
-                lost.role
-            ),
-            None => {
-                "Inserts fail. If the role belongs to a consumer that no longer exists, remove \
-                 the role from the setting consumer_roles."
-            }
-        },
-        Defect::ClosedDatabase { .. } => "Consumers cannot connect.",
-        Defect::HarmfulSetting { setting, .. } => &format!(
-            "New sessions start with the setting {} = {}.",
-            setting.name, setting.value
+             cannot detect that it has been truncated.",
+            Remedy(format!(
+                "With inboxd's comment, a run can remove the partition. If it must stay, make sure \
+                 that maintenance is paused, run the following statement, and only then put a \
+                 retention hold on it. Otherwise just run the statement: `{sql}`.",
+                sql = Sql::join(partitions.iter().map(comments::mark_sql), "; ")
+            )),
         ),
-    };
-    text.to_owned()
-}
-
-/// Returns the remedy for a defect. `None` if a run repairs it.
-fn remedy(defect: &Defect, inbox: &QualifiedName, inboxd: &Command) -> Option<String> {
-    let sql = Sql::join(remedy_sql::cure(defect, inbox), "; ").to_string();
-    let unmanage = inboxd.with("unmanage").with_inbox(inbox);
-    let remedy = match defect {
-        Defect::NoTable => format!(
-            "To create the table with the default columns, run {}, with the same --partition-by \
-             and --consumer-roles as before. If it needs other columns, create it yourself, and \
-             adopt it. Both commands keep its former policy. Do not unmanage a table that may be \
-             restored: that drops the inbox's functions, which a dump of the table alone needs. \
-             If the table was dropped for good, {UNCONFIGURE}, and run {unmanage}.",
-            inboxd.with("init").with_inbox(inbox)
-        ),
-        Defect::Renamed(renamed) => format!(
-            "Use the name {renamed} in inboxd's settings and in the consumers, or restore its old \
-             name. A new inbox named {inbox} would accept the messages in {renamed} again. If you \
-             want one nevertheless, first give up the name with {unmanage}."
-        ),
-        Defect::NotManaged | Defect::OtherPartitionKey(_) => format!(
-            "Correct inboxd's settings, or run {} to check whether the table can be converted into \
-             an inbox. If it was created anew, by hand or by a tool such as Citus's \
-             alter_distributed_table, adopt it and restore its retention holds. If the table is \
-             meant to be an ordinary table, {UNCONFIGURE}, and run {unmanage}.",
-            inboxd.with("adopt --dry-run").with_inbox(inbox)
-        ),
-        Defect::Lookalike(Likeness::FormerName(renamed)) => format!(
-            "If consumers use this table by mistake, rename it, and give its name back to \
-             {renamed}. If no consumer uses it, run {unmanage} to end this report. To make it an \
-             inbox of its own, begin with {}.",
-            inboxd.with("adopt --dry-run").with_inbox(inbox)
-        ),
-        Defect::Lookalike(Likeness::PresentDays | Likeness::Copy) => format!(
-            "If it is an archive or a copy that no consumer uses, run {unmanage}, which removes \
-             only inboxd's comments from it. If consumers use it, run {}. It then becomes an inbox \
-             with the former policy, and its old partitions expire.",
-            inboxd.with("adopt").with_inbox(inbox)
-        ),
-        Defect::Unreadable(_) => {
-            "Revert the last migration of this table, and report the error as a bug in inboxd."
-                .into()
-        }
-        Defect::UnknownKey => {
-            "Restore the message key's columns and the trigger inboxd_key from a backup.".into()
-        }
-        Defect::TakenOverByCitus(foreign_keys) => advice_on_citus(foreign_keys, inbox, inboxd),
-        Defect::NewerVersion => USE_NEWEST.into(),
-        Defect::OldVersion { .. } => format!(
-            "Stop all processes of the old version, and run `{sql}`. Afterwards, run {} to \
-             reinstall the inbox's functions. The messages, the policy and the retention holds \
-             are kept.",
-            inboxd.with("run").with_inbox(inbox)
-        ),
-        Defect::UnreadablePolicy => format!(
-            "{USE_NEWEST} If that does not help, correct the policy by hand. It is stored in the \
-             comment on the partition key column, in the line that begins with \"Managed by \
-             inboxd:\". Alternatively, delete that line, and the next maintenance run will restore \
-             the last known policy."
-        ),
-        Defect::MissingKey { .. } => format!(
-            "The following statements move all but one row of each message into a new table, which \
-             lists the messages that were processed twice. That table can stop a dump, a second \
-             attempt, or the subscriber of a publication that includes it. Stop the consumers \
-             first, and run `{sql}`. Drop the new table once you have reviewed it."
-        ),
-        Defect::OtherUniqueIndexes(indexes) => advice_on_foreign_objects(
-            "index",
-            indexes,
-            "In an inbox, only the message key can be unique",
-        ),
-        Defect::BeforeTriggers(triggers) | Defect::AfterTriggers(triggers) => {
-            let hint = format!(
-                "{IN_CONSUMER}. A trigger that is only for updates can stay if it lists your own \
-                 columns after UPDATE OF"
-            );
-            advice_on_foreign_objects("trigger", triggers, &hint)
-        }
-        Defect::Rules(rules) => advice_on_foreign_objects("rule", rules, IN_CONSUMER),
-        Defect::PartitionConstraints(constraints) => advice_on_foreign_objects(
-            "constraint",
-            constraints,
-            "If you need the constraint, define it on the inbox table instead of on a partition. \
-             However, no foreign key may reference the inbox",
-        ),
-        Defect::ExhaustedSequences(names) => {
+        Defect::ExhaustedSequences(names) => inserts_fail(
+            Kind::Sequence,
             format!(
                 "Change the type of the sequence {} and of its column to bigint.",
                 format::list(names)
-            )
-        }
-        Defect::ForcedRowSecurity => {
-            "Make consumers connect as a role that does not own the inbox. The row-level security \
-             policies then apply to the consumers without being forced, so you can stop forcing \
-             row-level security."
-                .into()
-        }
-        Defect::DefaultPartition(partition) => {
-            format!(
+            ),
+        ),
+        Defect::UnloggedPartitions(partitions) => failing(
+            Kind::Unlogged,
+            "The rows of an unlogged partition are lost in a crash or a failover.",
+            Remedy(sql_remedy(partitions.iter().map(remedy_sql::set_logged))),
+        ),
+        Defect::ForcedRowSecurity => failing(
+            Kind::RowSecurity,
+            "The guard trigger, which detects duplicates, runs as the inbox's owner, and forced \
+             row-level security applies to the owner too. The insert of a duplicate fails with an \
+             error instead of being skipped.",
+            Remedy(String::from(
+                "Make consumers connect as a role that does not own the inbox. The row-level \
+                 security policies then apply to the consumers without being forced, so you can \
+                 stop forcing row-level security.",
+            )),
+        ),
+        Defect::DefaultPartition(partition) => warning(
+            Kind::DefaultPartition,
+            "inboxd normally detaches an expired partition concurrently before removing it. \
+             PostgreSQL cannot detach partitions concurrently while the table has a default \
+             partition.",
+            Remedy(format!(
                 "Stop the consumers, detach the default partition {partition}, and start a \
                  maintenance run. Then insert its unexpired rows into the inbox again, or their \
                  duplicates will be accepted. If it holds only the processed backlog of a UUIDv7 \
                  inbox, you can drop it instead, as in docs/uuidv7.md. But if you raise the \
                  retention period afterwards, redeliveries of that backlog are accepted as new."
-            )
-        }
-        Defect::IncomingForeignKeys(keys) => advice_on_foreign_objects(
-            "foreign key",
-            keys,
-            "The rows of an inbox expire, so keep the data that you reference in another table",
+            )),
         ),
-        Defect::UnmarkedPartitions(_) => format!(
-            "With inboxd's comment, a run can remove the partition. If it must stay, make sure \
-             that maintenance is paused, run the following statement, and only then put a \
-             retention hold on it. Otherwise just run the statement: `{sql}`."
+        Defect::IncomingForeignKeys(keys) => warning(
+            Kind::ForeignKey,
+            "inboxd removes no partition that a foreign key references, so the inbox keeps \
+             growing. A key to the inbox table references all of its partitions. For each removal, \
+             PostgreSQL would read the referencing table, and block that table's writers \
+             meanwhile. Unless the inbox is partitioned by UUIDv7 ids, a duplicate also moves its \
+             stored row, which then fails or triggers the key's action, such as `on delete \
+             cascade`.",
+            Remedy(advice_on_foreign_objects(
+                "foreign key",
+                keys,
+                "The rows of an inbox expire, so keep the data that you reference in another table",
+            )),
         ),
-        Defect::NoAccess(lost) => remedy_for_access(lost, &sql),
-        Defect::ClosedDatabase { .. } => format!("{IF_RETIRED} Otherwise run `{sql}`."),
-        Defect::HarmfulSetting { guessed_login, .. } => match guessed_login {
-            Some(role) => remedy_for_guessed_login(role, &sql, ""),
-            None => {
-                format!("{IF_RETIRED} Otherwise run `{sql}`, and make the consumers reconnect.")
-            }
-        },
-        Defect::RenamedDayColumn(_) | Defect::UnloggedPartitions(_) | Defect::OtherOwner { .. } => {
-            format!("Run `{sql}`.")
+        Defect::OtherOwner {
+            owner,
+            relations,
+            functions,
+        } => failing(
+            Kind::OtherOwner,
+            "Inserts and maintenance runs can fail.",
+            Remedy(sql_remedy(remedy_sql::restore_owner(
+                owner, relations, functions,
+            ))),
+        ),
+        Defect::NoAccess(lost) => {
+            let consequence = match &lost.last_member_of {
+                Some(group) => &format!(
+                    "No member of the consumer role {group} works any more, not counting the \
+                     inbox's owner and its members. The last member that worked was {}.",
+                    lost.role
+                ),
+                None => {
+                    "Inserts fail. If the role belongs to a consumer that no longer exists, remove \
+                     the role from the setting consumer_roles."
+                }
+            };
+            let remedy = remedy_for_access(lost, inbox);
+            failing(Kind::Access, consequence, Remedy(remedy))
         }
-        Defect::Guard(_)
-        | Defect::MissingChangeTrigger(_)
-        | Defect::MissingCtidCheck
-        | Defect::UnprotectedPartitions(_)
-        | Defect::WrongIdentity(_) => return None,
-    };
-    Some(remedy)
+        Defect::ClosedDatabase {
+            name,
+            is_disallowed,
+            is_limit_zero,
+        } => failing(
+            Kind::ClosedDatabase,
+            "Consumers cannot connect.",
+            Remedy(format!(
+                "{IF_RETIRED} Otherwise run `{}`.",
+                remedy_sql::open_database(name, *is_disallowed, *is_limit_zero)
+            )),
+        ),
+        Defect::HarmfulSetting {
+            setting,
+            guessed_login,
+        } => {
+            let sql = remedy_sql::reset_setting(setting).to_string();
+            let remedy = match guessed_login {
+                Some(role) => remedy_for_guessed_login(role, &sql, ""),
+                None => {
+                    format!("{IF_RETIRED} Otherwise run `{sql}`, and make the consumers reconnect.")
+                }
+            };
+            let consequence = format!(
+                "New sessions start with the setting {} = {}.",
+                setting.name, setting.value
+            );
+            failing(Kind::Setting, &consequence, Remedy(remedy))
+        }
+    }
 }
 
 /// Warns of the copies that `create table … (like … including all)` makes. They share one problem
@@ -401,11 +437,7 @@ pub(super) fn keyless_copies_problem(
 
 /// Returns the way back from a table that Citus manages. Citus copies the rows into a new table,
 /// which lacks inboxd's comments, and so must be adopted.
-fn advice_on_citus(
-    foreign_keys: &[TableObject],
-    inbox: &QualifiedName,
-    inboxd: &Command,
-) -> String {
+fn advice_on_citus(foreign_keys: &[TableObject], adopt: &Command) -> String {
     let names: Vec<&Identifier> = foreign_keys.iter().map(|key| &key.name).collect();
     let first_step = if names.is_empty() {
         "Convert the table back to an ordinary table with the Citus function undistribute_table"
@@ -417,19 +449,18 @@ fn advice_on_citus(
             format::list(&names)
         )
     };
-    let adopt = inboxd.with("adopt").with_inbox(inbox);
     format!(
         "{first_step}. Then run {adopt} with the settings that the inbox had before, such as its \
          retention period."
     )
 }
 
-/// Returns the remedy for a role's lost access. `sql` has the grants, and is empty if none helps.
-fn remedy_for_access(lost: &LostAccess, sql: &str) -> String {
+fn remedy_for_access(lost: &LostAccess, inbox: &QualifiedName) -> String {
     let LostAccess { role, missing, .. } = lost;
+    let sql = remedy_sql::grant_missing_access(lost, inbox).to_string();
     if lost.last_member_of.is_some() {
         let or_forget = ", or empty it and set it again, so that inboxd forgets this member";
-        return remedy_for_guessed_login(role, sql, or_forget);
+        return remedy_for_guessed_login(role, &sql, or_forget);
     }
 
     // A missing policy alone is no sign of a retired server.
@@ -478,6 +509,14 @@ fn remedy_for_guessed_login(role: &Identifier, sql: &str, or_forget: &str) -> St
         "{IF_RETIRED} Otherwise, if the role {role} belongs to a consumer, {cure}. If it is not a \
          consumer's role, set consumer_roles to the consumers' own roles{or_forget}."
     )
+}
+
+fn advice_on_triggers(triggers: &[TableObject]) -> String {
+    let hint = format!(
+        "{IN_CONSUMER}. A trigger that is only for updates can stay if it lists your own columns \
+         after UPDATE OF"
+    );
+    advice_on_foreign_objects("trigger", triggers, &hint)
 }
 
 /// Returns the advice for objects that inboxd did not create. `noun` is their kind, such as

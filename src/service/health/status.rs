@@ -13,7 +13,7 @@ use crate::service::{
     format,
     inbox::{Defect, Inbox, QualifiedName, Settings},
     inspect::{UnusableTable, risky_publications, wider_indexes},
-    plan::{Phase, is_referenced},
+    plan::is_referenced,
     postgres::{RunRecord, catalog::statistics::StatisticsByTable},
     run::{Observation, clock_check, command::Command},
 };
@@ -180,31 +180,17 @@ fn problems_of_defects(
             continue;
         }
 
-        let mut problem = remedies::defect_problem(defect, inbox.name(), inboxd);
+        let (mut problem, repair) = remedies::describe(defect, inbox.name(), inboxd);
         if problem.kind == ProblemKind::ForeignKey {
             let referenced = inbox.attached().filter(|it| is_referenced(it, inbox));
             problem = overdue::fail_if_long_stuck(problem, referenced, inbox, observation);
         }
-        match phase_of_repair(defect) {
+        match repair {
             Some(phase) => problems.push(due.with_cause_and_remedy(phase, problem)),
             None => problems.push(problem),
         }
     }
     problems
-}
-
-/// Returns the phase of a run that repairs a defect. `None` if the defect has a remedy of its own.
-fn phase_of_repair(defect: &Defect) -> Option<Phase> {
-    match defect {
-        Defect::Guard(_) => Some(Phase::RepairGuard),
-        Defect::MissingChangeTrigger(_) => Some(Phase::Configure),
-        Defect::MissingCtidCheck | Defect::UnprotectedPartitions(_) | Defect::WrongIdentity(_) => {
-            Some(Phase::Adjust)
-        }
-        // `remedies::defect_problem` has the remedy for every other defect. That includes
-        // `MissingKey`, although a run also tries to restore the key.
-        _ => None,
-    }
 }
 
 /// Reports a read-only session, unless a harmful setting is reported, which may be the cause. A

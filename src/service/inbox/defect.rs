@@ -1,5 +1,5 @@
 //! The defects that an inbox can have: the ways in which it differs from what inboxd would create.
-//! `inspect/defects.rs` finds them, and `health/remedies.rs` has the remedy for each.
+//! `inspect/defects.rs` finds them, and `health/remedies.rs` describes each.
 
 #![deny(clippy::wildcard_enum_match_arm)]
 

@@ -4,74 +4,41 @@
 
 use std::collections::BTreeSet;
 
-use super::{Sql, ddl::comments, key_sql, sql};
+use super::{Sql, key_sql, sql};
 use crate::service::inbox::{
-    Column, Defect, Identifier, Inbox, Index, Inheritance, Key, LoginObstacle, MissingAccess,
+    Column, Identifier, Inbox, Index, Inheritance, Key, LoginObstacle, LostAccess, MissingAccess,
     Partition, QualifiedName, SessionSetting, Stage, marker,
 };
 
-/// Returns the statements that fix a defect. Empty if a run repairs it, or if SQL cannot.
-pub(crate) fn cure(defect: &Defect, inbox: &QualifiedName) -> Vec<Sql> {
-    match defect {
-        Defect::RenamedDayColumn(name) => vec![sql!(
-            "alter table {inbox} rename {name} to inbox_day",
-            inbox,
-            name
-        )],
-        Defect::OldVersion { guard, policy } => {
-            replace_old_state(inbox, guard.as_ref(), policy.as_ref())
-        }
-        Defect::MissingKey {
-            key,
-            tables,
-            invalid_key,
-        } => tables
-            .iter()
-            .map(|partition| deduplicate_and_add_key(partition, key, invalid_key.as_deref()))
-            .collect(),
-        Defect::UnmarkedPartitions(partitions) => {
-            partitions.iter().map(comments::mark_sql).collect()
-        }
-        Defect::UnloggedPartitions(partitions) => partitions
-            .iter()
-            .map(|partition| sql!("alter table {partition} set logged", partition))
-            .collect(),
-        Defect::OtherOwner {
-            owner,
-            relations,
-            functions,
-        } => restore_owner(owner, relations, functions),
-        Defect::NoAccess(lost) => lost
-            .missing
-            .iter()
-            .filter_map(|access| grant_missing_access(&lost.role, access, inbox))
-            .collect(),
-        Defect::ClosedDatabase {
-            name,
-            is_disallowed,
-            is_limit_zero,
-        } => {
-            let allow = sql!("alter database {name} allow_connections true", name);
-            let lift_limit = sql!("alter database {name} connection limit -1", name);
-            let statements = [
-                is_disallowed.then_some(allow),
-                is_limit_zero.then_some(lift_limit),
-            ];
-            statements.into_iter().flatten().collect()
-        }
-        Defect::HarmfulSetting { setting, .. } => vec![reset_setting(setting)],
-        // A run repairs the other defects, or their remedy needs a decision by the operator.
-        _ => Vec::new(),
-    }
+pub(crate) fn rename_day_column(inbox: &QualifiedName, name: &Identifier) -> Sql {
+    sql!(
+        "alter table {inbox} rename {name} to inbox_day",
+        inbox,
+        name
+    )
+}
+
+pub(crate) fn set_logged(partition: &QualifiedName) -> Sql {
+    sql!("alter table {partition} set logged", partition)
+}
+
+pub(crate) fn open_database(name: &Identifier, is_disallowed: bool, is_limit_zero: bool) -> Sql {
+    let allow = sql!("alter database {name} allow_connections true", name);
+    let lift_limit = sql!("alter database {name} connection limit -1", name);
+    let statements = [
+        is_disallowed.then_some(allow),
+        is_limit_zero.then_some(lift_limit),
+    ];
+    Sql::join(statements.into_iter().flatten(), "; ")
 }
 
 /// Discards the guard's state, so that a run installs a new guard. The policy only needs another
 /// version number, because its fields have kept their meaning.
-fn replace_old_state(
+pub(crate) fn replace_old_state(
     inbox: &QualifiedName,
     guard: Option<&QualifiedName>,
     policy: Option<&(Identifier, String)>,
-) -> Vec<Sql> {
+) -> Sql {
     let mut statements = Vec::new();
     if let Some(guard) = guard {
         statements.push(sql!("comment on function {guard}() is null", guard));
@@ -84,7 +51,7 @@ fn replace_old_state(
             comment = marker::with_oldest_version(comment),
         ));
     }
-    statements
+    Sql::join(statements, "; ")
 }
 
 pub(crate) fn grant_create(schema: &str, role: &Identifier) -> Sql {
@@ -123,6 +90,11 @@ fn add_column(table: &QualifiedName, column: &Column) -> Sql {
     )
 }
 
+pub(crate) fn restore_keys(tables: &[QualifiedName], key: &Key, invalid: Option<&Index>) -> Sql {
+    let restore = |table| deduplicate_and_add_key(table, key, invalid);
+    Sql::join(tables.iter().map(restore), "; ")
+}
+
 /// Moves all but the first row of each key into a new table, and then adds the key. It takes the
 /// name and the kind of an `invalid` one, because consumers may use `on conflict on constraint`.
 fn deduplicate_and_add_key(table: &QualifiedName, key: &Key, invalid: Option<&Index>) -> Sql {
@@ -154,7 +126,7 @@ fn deduplicate_and_add_key(table: &QualifiedName, key: &Key, invalid: Option<&In
 }
 
 /// Returns objects to the inbox's owner. A run cannot: it acts as that owner, who lacks the right.
-fn restore_owner(
+pub(crate) fn restore_owner(
     owner: &Identifier,
     tables: &[QualifiedName],
     functions: &[QualifiedName],
@@ -183,12 +155,13 @@ fn restore_owner(
     statements
 }
 
-/// Returns the statement that gives a role the access that it lacks. `None` if no grant can.
-fn grant_missing_access(
-    role: &Identifier,
-    access: &MissingAccess,
-    inbox: &QualifiedName,
-) -> Option<Sql> {
+/// Returns the statements that give a role the access that it lacks. Empty if no grant can.
+pub(crate) fn grant_missing_access(lost: &LostAccess, inbox: &QualifiedName) -> Sql {
+    let grant = |access| grant_access(&lost.role, access, inbox);
+    Sql::join(lost.missing.iter().filter_map(grant), "; ")
+}
+
+fn grant_access(role: &Identifier, access: &MissingAccess, inbox: &QualifiedName) -> Option<Sql> {
     let statement = match access {
         MissingAccess::Existence | MissingAccess::ExemptionFrom(_) => return None,
         MissingAccess::Login(LoginObstacle::NoLogin) => sql!("alter role {role} login", role),
@@ -239,7 +212,7 @@ pub(crate) fn drop_day_default(copy: &QualifiedName) -> Sql {
 }
 
 /// Returns the statements that remove a setting from its role or database.
-fn reset_setting(setting: &SessionSetting) -> Sql {
+pub(crate) fn reset_setting(setting: &SessionSetting) -> Sql {
     let scope = match (&setting.role, &setting.database) {
         (Some(role), Some(database)) => sql!("role {role} in database {database}", role, database),
         (Some(role), None) => sql!("role {role}", role),
