@@ -36,7 +36,10 @@ async fn all_interfaces_list_the_same_partitions() {
     scenario.ok(&["hold", "2027-03-02", "--reason=audit"]).await;
     let service = scenario.serve().await;
 
-    let listed = scenario.ok(&["partitions", "--json"]).await.json();
+    // The removal dates depend on the schedule, so the command needs that of the service.
+    let list = scenario.inboxd(&["partitions", "--json"]);
+    let list = list.env("INBOXD_SCHEDULE__CRON", "0 3 * * *");
+    let listed = list.run().await.success().json();
     let served = get(&service, "/v1/inboxes/inbox/partitions").await["items"].take();
     let table = scenario.ok(&["partitions"]).await.stdout;
     let page = text(&service, "/inbox?name=inbox").await;
@@ -109,7 +112,7 @@ async fn nothing_is_promised_for_the_time_of_a_pause() {
     assert_contains(&text(&service, "/").await, "run: Thu 2 Mar 2028 03:00");
     assert_contains(
         &scenario.ok(&["partitions"]).await.stdout,
-        "2028-03-02 18:0",
+        "2028-03-02 18:10",
     );
     assert_contains(
         &scenario.ok(&["plan", "--days=1"]).await.stdout,

@@ -15,7 +15,8 @@ try {
 
   const page = await open({});
   await page.goto(`${address}/inboxes/orders`);
-  assert.equal(await page.textContent('h1'), 'Not Found: /inboxes/orders');
+  assert.equal(await page.textContent('h1'), 'Not Found');
+  assert.equal(await page.textContent('.heading code'), '/inboxes/orders');
   await inspect(page, 'not-found');
   await follow(page, 'text=Go to the overview', '/');
 
