@@ -11,7 +11,8 @@ begin
   if (obj_description({partition_name}::regclass, 'pg_class') = {removable_comment}) is not true
   then
     raise '% is on hold, or no longer managed by inboxd', {partition_name}::regclass;
-  elsif exists (select from inboxd.pause where until > clock_timestamp()) then
+  elsif exists (select from inboxd.pause where until > clock_timestamp() and reason <> {resumed})
+  then
     raise 'maintenance is paused';
   elsif not exists (
     select from pg_description

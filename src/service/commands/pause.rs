@@ -134,11 +134,11 @@ pub(crate) async fn resume(context: &Context) -> Result<bool> {
     let mut session = context.database.connect().await?;
     let mut store = Store::open(&mut session).await?;
     let was_paused = store.pause().await?.is_some();
-    // The row is deleted in any case, but only the end of a real pause is an event.
-    let mut statements = vec![pause::delete_sql()];
+    // Only the end of a real pause is an event.
+    let mut statements = vec![pause::resume_sql()];
     if was_paused {
         // The event names no inbox, because a pause applies to the whole database.
-        statements.push(context.event_sql(None, pause::RESUME_EVENT.into()));
+        statements.push(context.event_sql(None, "resume".into()));
     }
     store.write(statements).await?;
     Ok(was_paused)

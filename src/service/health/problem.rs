@@ -331,6 +331,7 @@ impl Problem {
             inbox: inbox.cloned(),
             title: self.summary.clone(),
             since: self.since,
+            is_failed_test: false,
             level,
             detail: Some(self.explanation()).filter(|text| !text.is_empty()),
         }

@@ -76,7 +76,7 @@ impl Coverage {
                 // A health check does not list the gaps, so it must leave them open.
                 is_in_scope && !problem.is_gap() && !except.contains(&problem.key)
             }
-            Self::Gaps { keys } => keys.contains(&problem.key) && !problem.is_failed_test(),
+            Self::Gaps { keys } => keys.contains(&problem.key) && !problem.is_failed_test,
         }
     }
 }

@@ -43,7 +43,7 @@ pub(crate) fn find(
     }
 }
 
-/// Ends the gap that a failed test insert has begun.
-pub(crate) fn end_failed_test_sql(inbox: &Inbox, now: DateTime<Utc>) -> Sql {
-    Change::new(Transition::Ended, &[OpenProblem::failed_test(inbox)], now).record_sql()
+/// Ends a gap that [`find`] cannot see, and reports it.
+pub(crate) fn end_sql(gap: OpenProblem, now: DateTime<Utc>) -> Sql {
+    Change::new(Transition::Ended, &[gap], now).record_sql()
 }

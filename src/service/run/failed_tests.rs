@@ -9,11 +9,17 @@ use crate::service::{
     history::gaps,
     inbox::Inbox,
     postgres::{
-        OpenProblem, Session, Store, guard,
-        store::{doubled, marks, problems},
+        Event, EventKind, Level, OpenProblem, Session, Store, guard,
+        store::{
+            doubled,
+            marks::{self, Mark},
+            problems::{self, UNKNOWN_TIME},
+        },
         test_insert::{TestOutcome, test_insert},
     },
 };
+
+const CAUSE: &str = "a stored message was accepted as new";
 
 /// Runs the test insert, records its result, and returns it.
 pub(crate) async fn test_and_record(
@@ -40,6 +46,7 @@ pub(crate) async fn test_and_record(
 /// bypassed, so that it searches all partitions until a run has repaired it.
 async fn record_failure(session: &mut Session, inbox: &Inbox) -> Result<()> {
     let mut store = Store::open(session).await?;
+    store.convert_rows().await?;
     let history = store.marks(inbox).await?;
     let is_paused = store.pause().await?.is_some();
     let mark =
@@ -48,24 +55,48 @@ async fn record_failure(session: &mut Session, inbox: &Inbox) -> Result<()> {
         return Ok(());
     }
 
-    // The delete removes a gap that has another cause. Other processes wait for this row.
-    let gap = [OpenProblem::failed_test(inbox)];
+    // The delete removes a gap that has another cause.
+    let gap = [gap(inbox)];
     let no_event = None;
+    let has_failed = true;
     let mut statements = vec![
+        marks::save_result_sql(inbox, has_failed),
         problems::end_sql(&gap, no_event),
         problems::begin_sql(&gap, no_event),
     ];
     if let Some(mark) = mark {
         let report = guard::report_bypass_sql(&inbox.object_names());
-        statements.push(marks::add_sql(inbox, &history, mark, report));
+        let event = mark_event(inbox, mark);
+        statements.push(marks::add_sql(inbox, &history, mark, &event, report));
     }
     session.execute_as(&inbox.parent.owner, statements).await
 }
 
 async fn end_gap(session: &mut Session, inbox: &Inbox, now: DateTime<Utc>) -> Result<()> {
-    let mut statements = vec![gaps::end_failed_test_sql(inbox, now)];
+    let has_failed = false;
+    let mut statements = vec![
+        marks::save_result_sql(inbox, has_failed),
+        gaps::end_sql(gap(inbox), now),
+    ];
     if inbox.guard.is_some() {
         statements.push(doubled::request_count_sql(inbox));
     }
     session.execute_as(&inbox.parent.owner, statements).await
+}
+
+/// The gap's start is unknown, because the catalog does not show the fault.
+fn gap(inbox: &Inbox) -> OpenProblem {
+    OpenProblem::gap(inbox, CAUSE.into(), UNKNOWN_TIME)
+}
+
+fn mark_event(inbox: &Inbox, mark: Mark) -> Event {
+    let name = inbox.name().short();
+    let description = match mark {
+        Mark::First => format!("{name}: {CAUSE}, so the guard trigger needs a repair"),
+        Mark::Repeated => format!("{name}: {CAUSE} again, so the repair is repeated"),
+    };
+    Event {
+        level: Level::Error,
+        ..Event::new(EventKind::ProblemBegan, Some(inbox.name()), description)
+    }
 }

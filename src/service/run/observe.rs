@@ -132,7 +132,7 @@ impl Metadata {
             // Only now is it known whether the inbox is one of several.
             inbox.configured = Safeguards::of_settings(&scope.wanted_for(inbox.name()));
             let gap = open_problems.iter().find(|it| it.key == gap_key(inbox));
-            inbox.has_failed_test = gap.is_some_and(OpenProblem::is_failed_test);
+            inbox.has_failed_test = gap.is_some_and(|gap| gap.is_failed_test);
         }
         Ok(Observation {
             now,

@@ -87,6 +87,30 @@ async fn commands_share_one_backoff_and_the_status_advises_a_reindex() {
 }
 
 #[tokio::test]
+async fn the_backoff_and_the_gap_outlast_a_new_wording_and_a_rename() {
+    let scenario = after_first_repair(&[]).await;
+    let change = "update inboxd.events set description = 'reworded', detail = null;
+        update inboxd.problems set title = 'reworded' where inbox is not null;
+        alter table inbox rename to orders";
+    scenario.app.execute(change).await;
+
+    let marks = "select count(*) from inboxd.events where description ~ 'accepted as new.*repair'";
+    for (minutes, expected) in [(0, 0), (2, 1), (2, 1), (2, 2)] {
+        scenario.server.clock.step(TimeDelta::minutes(minutes));
+        assert_eq!(scenario.inboxd(&["run"]).run().await.code, Some(1));
+        assert_eq!(scenario.app.value::<i64>(marks).await, expected);
+    }
+    assert_eq!(count_events(&scenario, "exposure").await, 0);
+
+    scenario.app.execute("reindex table orders").await;
+    scenario.run().await;
+    assert_eq!(count_events(&scenario, "exposure").await, 1);
+    scenario.ok(&["unmanage", "--inbox=orders"]).await;
+    let left = "select count(*) from inboxd.problems where key ~ '^exposure'";
+    assert_eq!(scenario.app.value::<i64>(left).await, 0);
+}
+
+#[tokio::test]
 #[ignore = "slow"]
 async fn two_services_and_a_restart_share_one_backoff_and_recover_after_a_reindex() {
     let scenario = with_incomplete_index(&[]).await;

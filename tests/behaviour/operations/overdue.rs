@@ -58,6 +58,30 @@ async fn a_release_or_a_resume_gives_an_overdue_partition_more_time() {
 
 #[tokio::test]
 #[ignore = "slow"]
+async fn a_resume_counts_without_its_event_and_outlasts_a_clock_that_is_set_back() {
+    let scenario = long_expired().await;
+    assert_eq!(serve_briefly(&scenario, "0 15 * * *").await, [OVERDUE]);
+    scenario.ok(&["pause", "--for=1h"]).await;
+    scenario.ok(&["resume"]).await;
+    let reword = "update inboxd.events set description = 'reworded'";
+    scenario.app.execute(reword).await;
+    assert_eq!(scenario.problems().await, [""; 0]);
+
+    scenario.server.clock.step(TimeDelta::hours(12));
+    scenario.run().await;
+    assert!(scenario.is_attached(FIRST_PARTITION).await);
+
+    // The partition is removed although the resume is dated in the future.
+    scenario.skip_days(2);
+    scenario.ok(&["pause", "--for=1h"]).await;
+    scenario.ok(&["resume"]).await;
+    scenario.server.clock.step(TimeDelta::hours(-12));
+    scenario.run().await;
+    assert!(!scenario.exists(FIRST_PARTITION).await);
+}
+
+#[tokio::test]
+#[ignore = "slow"]
 async fn a_daily_deployment_with_a_shorter_retention_does_not_stop_removals() {
     let scenario = Scenario::inbox_with(&["--retention=3d"]).await;
     scenario.live_days(1).await;

@@ -126,10 +126,10 @@ pub(super) fn delete_consumer_sql(inbox: &QualifiedName) -> Sql {
 
 /// Deletes all that the control tables know about an inbox and its partitions, except history.
 pub(crate) fn delete_sql(id: Uuid) -> Sql {
-    // The key of the deduplication gap must match `problems::gap_key`.
+    // The keys of the gap and of the rows of `marks.rs` begin with `problems::gap_key`.
     sql!(
         "with gone as (delete from inboxd.inboxes where id = {id} returning id),
-           exposure as (delete from inboxd.problems using gone where key = 'exposure/' || id)
+           exposure as (delete from inboxd.problems using gone where key ^@ ('exposure/' || id))
          delete from inboxd.partitions where inbox = {id}",
         id
     )

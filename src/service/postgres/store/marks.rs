@@ -1,15 +1,18 @@
-//! The events that record when a failed test insert has marked a guard for repair. All inboxd
-//! processes compute the time of the next mark from them, in `run/backoff.rs`.
+//! The two rows of `inboxd.problems` from which all inboxd processes compute, in `run/backoff.rs`,
+//! when a failed test insert may mark a guard for repair again.
 //!
-//! The events are found by their texts, so a new wording or a renamed inbox restarts the backoff.
+//! Their keys extend the key of the inbox's gap, and they outlast that gap:
+//!
+//! - `/test` has the latest result, `failed` or `passed`, with its time.
+//! - `/marks` has the number of marks in the latest series, with the time of the last one.
 
 use chrono::{DateTime, Utc};
 use serde::Deserialize;
 
-use super::problems::{FAILED_TEST, gap_key};
+use super::problems::gap_key;
 use crate::service::{
     inbox::Inbox,
-    postgres::{Event, EventKind, Level, Sql, sql},
+    postgres::{Event, Sql, sql},
 };
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -30,61 +33,55 @@ pub(crate) struct Marks {
     pub(crate) last_at: Option<DateTime<Utc>>,
 }
 
-impl Mark {
-    fn description(self, inbox: &Inbox) -> String {
-        let name = inbox.name().short();
-        match self {
-            Self::First => format!("{name}: {FAILED_TEST}, so the guard trigger needs a repair"),
-            Self::Repeated => format!("{name}: {FAILED_TEST} again, so the repair is repeated"),
-        }
-    }
-}
-
+/// Returns the query for [`Marks`]. It leaves out a series that a wrong clock has dated in the
+/// future.
 pub(super) fn select_sql(inbox: &Inbox) -> Sql {
     sql!(
-        "select clock_timestamp() as now, count(*), max(at) as last_at, coalesce(
-           (select clock_timestamp() from inboxd.problems
-            where key = {gap} and title = {FAILED_TEST}),
-           (select max(at) from inboxd.events
-            where kind = 'exposure' and {name} = any (inboxes)
-              and strpos(detail, {FAILED_TEST}) > 0)
-         ) as failing_until
-         from ({series}) as series",
+        "select clock_timestamp() as now,
+           case test.title when 'failed' then clock_timestamp() else test.since end
+             as failing_until,
+           coalesce(marks.title::int, 0) as count, marks.since as last_at
+         from (values ({gap})) as gap (key)
+         left join inboxd.problems as test on test.key = gap.key || '/test'
+         left join inboxd.problems as marks
+           on marks.key = gap.key || '/marks' and marks.since <= clock_timestamp()",
         gap = gap_key(inbox),
-        name = inbox.name().to_string(),
-        series = select_series_sql(inbox),
-        FAILED_TEST,
     )
 }
 
-/// Records a mark and executes the PL/pgSQL of `effect`, unless another process has added a mark
-/// since `marks` were read.
-pub(crate) fn add_sql(inbox: &Inbox, marks: &Marks, mark: Mark, effect: Sql) -> Sql {
-    let description = mark.description(inbox);
-    let mut event = Event::new(EventKind::ProblemBegan, Some(inbox.name()), description);
-    event.level = Level::Error;
+/// Stores the result of a test. Other processes wait for this row, so write it first.
+pub(crate) fn save_result_sql(inbox: &Inbox, has_failed: bool) -> Sql {
+    sql!(
+        "insert into inboxd.problems (key, title, since)
+         values ({gap} || '/test', {code}, clock_timestamp())
+         on conflict (key) do update set title = excluded.title, since = excluded.since",
+        gap = gap_key(inbox),
+        code = if has_failed { "failed" } else { "passed" },
+    )
+}
+
+/// Records a mark with its event, and executes the PL/pgSQL of `effect`, unless another process
+/// has added a mark since `marks` were read.
+pub(crate) fn add_sql(inbox: &Inbox, marks: &Marks, mark: Mark, event: &Event, effect: Sql) -> Sql {
+    let count = match mark {
+        Mark::First => 1,
+        Mark::Repeated => marks.count + 1,
+    };
     sql!(
         "do $body$ begin
-           if (select max(at) from ({series}) as series) is not distinct from {last_at} then
+           insert into inboxd.problems as stored (key, title, since)
+           values ({gap} || '/marks', {count}::text, clock_timestamp())
+           on conflict (key) do update set title = excluded.title, since = excluded.since
+           where stored.since = {last_at} or stored.since > clock_timestamp();
+           if found then
              {event};
              {effect};
            end if;
          end $body$",
-        series = select_series_sql(inbox),
+        gap = gap_key(inbox),
+        count,
         last_at = marks.last_at,
         event = event.insert_sql(),
         effect,
-    )
-}
-
-/// Returns the query for the times of the marks in the latest series. It leaves out those that a
-/// wrong clock has dated in the future.
-fn select_series_sql(inbox: &Inbox) -> Sql {
-    sql!(
-        "select at from inboxd.events
-         where description in ({first}, {repeated}) and at <= clock_timestamp()
-           and id >= (select max(id) from inboxd.events where description = {first})",
-        first = Mark::First.description(inbox),
-        repeated = Mark::Repeated.description(inbox),
     )
 }

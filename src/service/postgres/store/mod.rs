@@ -140,6 +140,12 @@ impl<'a> Store<'a> {
         }
     }
 
+    /// Converts the rows of an earlier version. Unlike [`Self::upgrade`], this is allowed during a
+    /// pause, and to every role that may write them.
+    pub(crate) async fn convert_rows(&mut self) -> Result<()> {
+        self.write(schema::conversion_sql(self.version)).await
+    }
+
     /// Returns events, newest first. A filter by inbox also keeps the database-wide events.
     pub(crate) async fn events(
         &mut self,

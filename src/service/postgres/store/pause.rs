@@ -1,4 +1,4 @@
-//! `inboxd.pause`: holds one row while an operator has paused maintenance.
+//! `inboxd.pause`: one row with the latest pause of maintenance, which may have ended.
 
 use chrono::{DateTime, Utc};
 use serde::{Deserialize, Serialize};
@@ -14,27 +14,29 @@ pub(crate) struct Pause {
     pub(crate) reason: String,
 }
 
-/// The description of the history event of `inboxd resume`.
-pub(crate) const RESUME_EVENT: &str = "resume";
+/// The code that replaces the reason of a pause when an operator ends it. With the time alone, a
+/// clock that is set back would bring the pause back.
+pub(crate) const RESUMED: &str = "inboxd:resumed";
 
 #[derive(Deserialize)]
 pub(super) struct End {
     pub(super) at: DateTime<Utc>,
 }
 
-/// Returns the query for the end of the latest pause. One that has run out keeps its row.
+/// Returns the query for the end of the latest pause. It leaves out a resume that a wrong clock has
+/// dated in the future.
 pub(super) fn select_end_sql() -> Sql {
     sql!(
-        "select until as at from inboxd.pause
-         union all
-         select at from inboxd.events where description = {RESUME_EVENT} and at <= now()
-         order by at desc limit 1",
-        RESUME_EVENT
+        "select until as at from inboxd.pause where until <= now() or reason <> {RESUMED}",
+        RESUMED
     )
 }
 
 pub(super) fn select_sql() -> Sql {
-    sql!("select until, reason from inboxd.pause where until > now()")
+    sql!(
+        "select until, reason from inboxd.pause where until > now() and reason <> {RESUMED}",
+        RESUMED
+    )
 }
 
 /// Stores the pause, after waiting for any partition drop in progress. Later drops see the pause.
@@ -49,7 +51,11 @@ pub(crate) fn save_sql(pause: &Pause) -> Sql {
     )
 }
 
-pub(crate) fn delete_sql() -> Sql {
-    // The extension safeupdate rejects a `delete` without a condition.
-    sql!("delete from inboxd.pause where only_row")
+/// Ends the pause now, unless it has ended already.
+pub(crate) fn resume_sql() -> Sql {
+    // The extension safeupdate rejects an `update` without a condition.
+    sql!(
+        "update inboxd.pause set until = least(until, now()), reason = {RESUMED} where only_row",
+        RESUMED
+    )
 }

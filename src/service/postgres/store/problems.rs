@@ -14,9 +14,6 @@ use crate::service::{
 
 const GAP_KEY_PREFIX: &str = "exposure/";
 
-/// The cause of the gap that a failed test insert begins, and that only a passed one ends.
-pub(super) const FAILED_TEST: &str = "a stored message was accepted as new";
-
 /// The start time of a gap, if it is unknown since when duplicates could get in.
 pub(crate) const UNKNOWN_TIME: DateTime<Utc> = DateTime::UNIX_EPOCH;
 
@@ -28,6 +25,8 @@ pub(crate) struct OpenProblem {
     /// The problem in one line without the name of the inbox, or the cause of the gap.
     pub(crate) title: String,
     pub(crate) since: DateTime<Utc>,
+    /// Whether a failed test insert has begun this gap, so that only a passed one ends it.
+    pub(crate) is_failed_test: bool,
     /// The log level of the event that reports the start of the problem.
     #[serde(skip)]
     pub(crate) level: Level,
@@ -49,16 +48,6 @@ impl OpenProblem {
         }
     }
 
-    /// The gap that a failed test insert has revealed. Its start is unknown, because the catalog
-    /// does not show the fault.
-    pub(crate) fn failed_test(inbox: &Inbox) -> Self {
-        Self::gap(inbox, FAILED_TEST.into(), UNKNOWN_TIME)
-    }
-
-    pub(crate) fn is_failed_test(&self) -> bool {
-        self.title == FAILED_TEST
-    }
-
     pub(crate) fn is_gap(&self) -> bool {
         self.key.starts_with(GAP_KEY_PREFIX)
     }
@@ -78,8 +67,18 @@ pub(crate) fn gap_key(inbox: &Inbox) -> String {
     format!("{GAP_KEY_PREFIX}{}", inbox.stored.id)
 }
 
+/// Returns the query for the open problems, without the rows of `marks.rs`. Until version 2 of the
+/// schema has been converted, only its title shows the gap of a failed test.
 pub(super) fn select_sql() -> Sql {
-    sql!("select key, inbox, title, since from inboxd.problems order by since, title")
+    sql!(
+        "select problem.key, problem.inbox, problem.title, problem.since,
+           (test.title = 'failed' or problem.title = 'a stored message was accepted as new') is true
+             as is_failed_test
+         from inboxd.problems as problem
+         left join inboxd.problems as test on test.key = problem.key || '/test'
+         where problem.key not like 'exposure/%/%'
+         order by problem.since, problem.title"
+    )
 }
 
 /// Opens these problems, and inserts the event unless all of them were open already.

@@ -137,6 +137,14 @@ pub(super) fn migrations_sql(version: i64) -> Vec<Sql> {
     statements
 }
 
+/// The migration that converts the rows of version 2, if it is due. It has no DDL.
+pub(super) fn conversion_sql(version: i64) -> Vec<Sql> {
+    let due = MIGRATIONS.iter().filter(|file| file.version > version);
+    due.filter(|file| file.version == 3)
+        .map(|file| Sql::fixed(file.sql.as_str()))
+        .collect()
+}
+
 /// What a role may do in the control schema.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Access {

@@ -5,7 +5,8 @@ use chrono::TimeDelta;
 use super::*;
 use crate::support::{
     Server,
-    filter::check_filter,
+    filter::{check_filter, without_guard},
+    indexes::NOT_RECOGNISED,
     scenario::{insert_id, later_message_id},
     traffic::{CREATE_WORK, Claim, Traffic, usual_claim},
 };
@@ -23,6 +24,10 @@ const REVISIONS: [&str; 4] = [
 
 /// One day is held, and one is released. Each has three messages, of which one has been saved.
 const HOLDS_OF_REVISION_4: &str = include_str!("../../fixtures/revision_4_holds.sql");
+
+/// Failed tests have marked the guards of `inbox` and `orders` four times, last at 12:57. The test
+/// of `orders` has passed since, and a pause was resumed at 12:58.
+const CONTROL_SCHEMA_2: &str = include_str!("../../fixtures/control_schema_2.sql");
 
 const SHORTENED: &str = "inbox: the retention period was shortened from 30 days to 1 day";
 const UNSAVED: &str = "inbox: the rows that leave a held partition are not being saved";
@@ -210,6 +215,71 @@ async fn the_control_schema_of_each_format_becomes_that_of_a_new_database() {
         scenario.run().await;
         assert_eq!(schema(&scenario).await, expected);
     }
+}
+
+/// Loads [`CONTROL_SCHEMA_2`], and damages the indexes again, because the restore has built them.
+async fn restore_with_failing_tests() -> Scenario {
+    let scenario = restore(Scenario::empty().await, CONTROL_SCHEMA_2).await;
+    for inbox in ["inbox", "orders"] {
+        let set_ready = |is_ready| {
+            format!(
+                "update pg_index set indisready = {is_ready}
+                 where indrelid = '{inbox}_2027_03_01'::regclass"
+            )
+        };
+        let rewrite = format!(
+            "delete from inbox; insert into inbox values ('{}', 'test', null, '2027-03-01')",
+            later_message_id(0, 1)
+        );
+        let rewrite = without_guard(&rewrite).replace("inbox", inbox);
+        for statement in [set_ready(false), rewrite, set_ready(true)] {
+            scenario.admin.execute(&statement).await;
+        }
+    }
+    scenario
+}
+
+async fn count_marks(scenario: &Scenario) -> i64 {
+    let query = "select count(*) from inboxd.events where description ~ 'accepted as new.*repair'";
+    scenario.app.value(query).await
+}
+
+#[tokio::test]
+async fn the_backoffs_the_gap_and_the_resume_of_control_schema_2_continue() {
+    let scenario = restore_with_failing_tests().await;
+    // A superuser sends no test insert, and so only has the stored gap.
+    let status = scenario.inboxd_as("postgres", &["status", "--json"]);
+    let problems = status.run().await.json()["problems"].take();
+    assert_eq!(problems[0]["title"], NOT_RECOGNISED, "{problems}");
+
+    // The fifth marks are due after 16 minutes, and the sixth after 32 more.
+    for (minutes, marks) in [(0, 8), (15, 10), (20, 10), (15, 12)] {
+        scenario.server.clock.step(TimeDelta::minutes(minutes));
+        assert_eq!(scenario.inboxd(&["run"]).run().await.code, Some(1));
+        assert_eq!(count_marks(&scenario).await, marks, "after {minutes} more");
+    }
+    assert_eq!(scenario.events("exposure").await.len(), 1, "that of orders");
+    let resume =
+        "select from inboxd.pause, inboxd.events where description = 'resume' and at = until";
+    assert_eq!(attempt(&scenario.app, resume).await, Ok(1));
+}
+
+#[tokio::test]
+#[ignore = "slow"]
+async fn a_backoff_of_control_schema_2_continues_while_a_pause_postpones_the_migration() {
+    let scenario = restore_with_failing_tests().await;
+    let pause = "insert into inboxd.pause (until, reason) values (now() + '1 hour', 'move')";
+    scenario.app.execute(pause).await;
+    let before = scenario.admin.schema(&["--schema=inboxd"]).await;
+    for command in ["status", "run"] {
+        let output = scenario.inboxd(&[command]).run().await;
+        assert!(output.stdout.contains("are not recognised"), "{output:?}");
+        assert_eq!(count_marks(&scenario).await, 8, "{command}");
+    }
+    assert_eq!(scenario.admin.schema(&["--schema=inboxd"]).await, before);
+    let is_paused = "select from inboxd.pause where until > now() and reason = 'move'";
+    assert_eq!(attempt(&scenario.app, is_paused).await, Ok(1));
+    assert_eq!(scenario.events("exposure").await.len(), 1, "that of orders");
 }
 
 #[tokio::test]

@@ -11,7 +11,7 @@ use crate::service::{
         advisory_locks::PAUSE_LOCK,
         ddl::{keep_while, lock_limits},
         sql, sql_file,
-        store::partitions,
+        store::{partitions, pause},
     },
 };
 
@@ -147,6 +147,7 @@ pub(super) fn check_removal_sql(
         removable_comment,
         policy,
         pause_lock = PAUSE_LOCK,
+        resumed = pause::RESUMED,
         is_attached = expected == Expected::Attached,
     ));
     statements
