@@ -148,6 +148,13 @@ pub(crate) fn inbox_flag(inbox: impl Display) -> String {
     format!("--inbox {}", shell_word(&inbox.to_string()))
 }
 
+/// Points to the table that an operator has probably meant. Without quotes, a name is read in lower
+/// case and split at a dot, as in SQL, and a shell removes unprotected quotes.
+pub(crate) fn quoting_hint(table: impl Display) -> String {
+    let flag = inbox_flag(&table);
+    format!("There is {table}, whose name needs double quotes. In a shell, write {flag}")
+}
+
 /// Quotes text, if necessary, so that a shell reads it as one argument.
 pub(crate) fn shell_word(text: &str) -> String {
     let is_plain = text

@@ -9,7 +9,7 @@ use serde_json::json;
 use super::{
     adopt_dialog,
     arguments::{Acknowledge, Adopt, Arguments, Command, Policy},
-    exit_code, log, name_hints,
+    exit_code, log,
     print::{Output, terminal_width},
     texts,
 };
@@ -37,9 +37,7 @@ pub(super) async fn execute(arguments: &Arguments, context: &Context) -> Result<
         let mut session = context.database.connect().await?;
         context = context.with_recorded_policies(&mut session).await;
     }
-    let result = execute_command(arguments, &context).await;
-    name_hints::warn_about_similar_tables(&context, &result).await;
-    result
+    execute_command(arguments, &context).await
 }
 
 async fn execute_command(arguments: &Arguments, context: &Context) -> Result<Output> {

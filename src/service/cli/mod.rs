@@ -9,7 +9,6 @@ mod first_look;
 mod inbox_commands;
 mod log;
 mod manual;
-mod name_hints;
 mod print;
 mod printed_commands;
 mod program;

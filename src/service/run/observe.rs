@@ -8,6 +8,7 @@ use uuid::Uuid;
 use super::clock_check;
 use crate::service::{
     error::{Error, ErrorKind, Result},
+    format,
     inbox::{
         Advice, Defect, Inbox, Parent, PartitionRow, QualifiedName, Safeguards, Scope, Wraparound,
     },
@@ -282,7 +283,17 @@ impl Observation {
                 `inboxd adopt --inbox TABLE` to convert an existing table"
                 .into(),
         };
-        Err(Error::not_found(message))
+        let lower_case =
+            |name: &QualifiedName| format!("{}.{}", name.schema, name.name).to_lowercase();
+        let is_similar = |inbox: &&QualifiedName| {
+            let wanted = scope.only.as_ref();
+            wanted.is_some_and(|name| name != *inbox && lower_case(name) == lower_case(inbox))
+        };
+        let similar = self.scope.policies.keys().find(is_similar);
+        Err(Error {
+            hint: similar.map(format::quoting_hint),
+            ..Error::not_found(message)
+        })
     }
 
     /// Returns the only inbox in the scope. Fails if there is none, or more than one. An inbox

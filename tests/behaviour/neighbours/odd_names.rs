@@ -113,8 +113,11 @@ async fn a_name_that_needs_quotes_gets_a_hint_that_works() {
     succeeded(scenario.shell(&adopt, &[]).await);
 
     for (line, hint) in [
-        ("status --inbox Orders", flag),
-        ("run --inbox orders", flag),
+        (
+            "status --inbox Orders",
+            "`inboxd status` to list the inboxes",
+        ),
+        ("repair --inbox orders", flag),
         ("policy --inbox Orders", flag),
         ("adopt --inbox a.b", r#"--inbox 'public."a.b"'"#),
         (

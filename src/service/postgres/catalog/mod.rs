@@ -3,7 +3,6 @@
 pub(crate) mod blockers;
 mod empty_tables;
 mod server;
-mod similar_tables;
 pub(crate) mod stalls;
 pub(crate) mod statistics;
 mod tables;
@@ -13,6 +12,5 @@ pub(crate) use self::{
         Connections, ServerState, connections, may_create_in, recent_wraparound, require_roles,
         restore_clients, server_state, today,
     },
-    similar_tables::similar_table,
     tables::{Unvalidated, find_table, table, tables, unvalidated, version},
 };

@@ -6,9 +6,10 @@ use serde_json::{Value, json};
 use super::empty_tables;
 use crate::service::{
     error::{Error, ErrorKind, Result},
+    format,
     inbox::{Identifier, Parent, Publication, QualifiedName, Relation, RoleFacts},
     inspect::{Candidates, UnusableTable, has_other_day_function, publications_of},
-    postgres::{Session, sql, sql_file},
+    postgres::{Role, Session, sql, sql_file},
 };
 
 /// The combined result of the queries in [`read_tables`].
@@ -72,11 +73,26 @@ pub(crate) async fn find_table(
     }
 }
 
-/// Like [`find_table`], but fails if the table does not exist.
+/// Like [`find_table`], but fails if the table does not exist. The error names a table that
+/// differs only in case, or whose own name is the whole of `schema.table`.
 pub(crate) async fn table(session: &mut Session, name: &QualifiedName) -> Result<Parent> {
-    find_table(session, name)
-        .await?
-        .ok_or_else(|| Error::new(ErrorKind::Refused, format!("there is no table {name}")))
+    if let Some(table) = find_table(session, name).await? {
+        return Ok(table);
+    }
+    let query = sql!(
+        "select array(
+           select format('%I.%I', nspname, relname)
+           from pg_class join pg_namespace on pg_namespace.oid = relnamespace
+           where relkind in ('r', 'p')
+             and lower({name}) in (lower(nspname || '.' || relname), lower(relname))
+         )",
+        name = format!("{}.{}", name.schema, name.name),
+    );
+    let similar: Vec<QualifiedName> = session.fetch_value(&Role::Login, query).await?;
+    Err(Error {
+        hint: similar.first().map(format::quoting_hint),
+        ..Error::new(ErrorKind::Refused, format!("there is no table {name}"))
+    })
 }
 
 /// Reads the constraints of a table that are `not valid`.
