@@ -226,7 +226,7 @@ fn management_step(
 ) -> AdoptionStep {
     const TITLE: &str = "start managing the table and its partitions";
     let table = &inbox.parent;
-    let mut statements = predecessor.map_or(Vec::new(), Predecessor::retire_sql);
+    let mut statements = predecessor.map_or(Vec::new(), |it| it.retire_sql(inbox));
     statements.extend(keep_while::compile_sql(
         inbox,
         inbox.policy().keep_while.as_deref(),

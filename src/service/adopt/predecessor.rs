@@ -10,16 +10,21 @@ use crate::service::{
     error::Result,
     format,
     inbox::{
-        Day, Identifier, Inbox, Parent, Policy, QualifiedName, Relation, SavedRows, StoredPolicy,
+        Day, Identifier, Inbox, ObjectNames, Parent, PartitionRow, Policy, QualifiedName, Relation,
+        SavedRows, StoredPolicy,
     },
-    inspect::{Census, OtherTable, Record, census},
+    inspect::{Census, OtherTable, Remembered, census},
     postgres::{
         Session, Sql, catalog,
         ddl::{comments, keep_while},
         run_lock,
-        store::{self, inboxes},
+        store::{self, inboxes, problems},
     },
 };
+
+/// The cause of the gap that follows a dropped inbox.
+const DROPPED: &str = "the former inbox was dropped, and only those of its messages that are in \
+    the adopted table are still recognised as duplicates";
 
 /// What the census says about the table that is to be adopted.
 #[derive(Default)]
@@ -39,6 +44,8 @@ pub(super) struct Predecessor {
     record: Option<Uuid>,
     /// Its table, if that still exists and stops being an inbox.
     replaced: Option<Parent>,
+    /// Whether its partitions are gone. After a restore without comments, the table has them.
+    is_dropped: bool,
 }
 
 impl Standing {
@@ -55,7 +62,7 @@ impl Standing {
                 ..Self::default()
             });
         };
-        let predecessor = Predecessor::find(other, &census);
+        let predecessor = Predecessor::find(other, &census, &remembered);
         // A replaced inbox hands its functions over, unless it still has a present day.
         let replaced = predecessor.as_ref().and_then(|it| it.replaced.as_ref());
         let is_done_with_them = |owner: &Parent| {
@@ -79,18 +86,24 @@ impl Predecessor {
     /// The predecessor of a table is the inbox whose present days it has taken. Otherwise it is a
     /// dropped inbox whose name or policy it has, or the inbox of which it is a copy, whichever has
     /// the longer retention.
-    fn find(other: &OtherTable, census: &Census) -> Option<Self> {
+    fn find(other: &OtherTable, census: &Census, remembered: &Remembered) -> Option<Self> {
         let table = &other.table;
         let own_policy = table.stored_policy();
         for (inbox, record) in &census.inboxes {
-            if has_taken_days_of(other, inbox) {
+            let id = record.as_ref().map(|record| record.stored.id);
+            let is_of_inbox = |day: &PartitionRow| match remembered.owner_of(&day.name) {
+                Some(owner) => Some(owner) == id,
+                None => is_named_after(&day.name, inbox),
+            };
+            if other.taken_days.iter().any(is_of_inbox) {
                 let stored = inbox
                     .stored_policy()
-                    .or_else(|| record.as_ref().map(untrusted))?;
+                    .or_else(|| Some(record.as_ref()?.stored.inherited()))?;
                 return Some(Self {
                     stored,
-                    record: record.as_ref().map(|record| record.stored.id),
+                    record: id,
                     replaced: Some(inbox.clone()),
+                    is_dropped: false,
                 });
             }
         }
@@ -101,12 +114,20 @@ impl Predecessor {
             .find(|it| it.stored.table == table.name)
             .or_else(|| orphans().find(|it| Some(it.stored.id) == own_id));
         let copied = own_policy.filter(|_| other.likeness.is_some());
-        let candidates = copied.into_iter().chain(dropped.map(untrusted));
+        let candidates = copied
+            .into_iter()
+            .chain(dropped.map(|it| it.stored.inherited()));
         let stored = candidates.max_by_key(|it| it.policy.retention.unwrap_or(Duration::MAX))?;
+        let record = dropped.map(|record| record.stored.id);
+        let is_in_table = |id| {
+            let mut names = table.attached().map(|partition| &partition.name);
+            names.any(|name| remembered.owner_of(name) == Some(id))
+        };
         Some(Self {
             stored,
-            record: dropped.map(|record| record.stored.id),
+            record,
             replaced: None,
+            is_dropped: record.is_some_and(|id| !is_in_table(id)),
         })
     }
 
@@ -206,18 +227,29 @@ impl Predecessor {
                 inbox.name()
             )
         }));
+        if self.is_dropped {
+            consequences.push(format!(
+                "The history will show a deduplication gap: {DROPPED}."
+            ));
+        }
         consequences
     }
 
-    /// The statements with which the adopted table takes the predecessor's place.
-    pub(super) fn retire_sql(&self) -> Vec<Sql> {
+    /// The statements with which `inbox` takes the predecessor's place. As after `init`, it
+    /// continues the predecessor's record, so that a run reports the end of its gap.
+    pub(super) fn retire_sql(&self, inbox: &Inbox) -> Vec<Sql> {
         let mut statements = Vec::new();
         if let Some(replaced) = &self.replaced {
             // A run that has observed the replaced inbox would record it again.
             statements.push(run_lock::take_in_transaction_sql());
             statements.extend(comments::remove_all_sql(replaced));
         }
-        statements.extend(self.record.map(inboxes::delete_sql));
+        if let Some(id) = self.record {
+            if self.is_dropped {
+                statements.push(problems::begin_gap_sql(id, DROPPED));
+            }
+            statements.push(inboxes::hand_over_sql(id, inbox));
+        }
         statements
     }
 
@@ -233,18 +265,12 @@ impl Predecessor {
     }
 }
 
-fn has_taken_days_of(other: &OtherTable, inbox: &Parent) -> bool {
-    let is_of_inbox = |name: &QualifiedName| match &inbox.objects {
-        Some(objects) => objects.names.is_partition(name),
-        None => name.name.starts_with(&format!("{}_", inbox.name.name)),
-    };
-    other.taken_days.iter().any(|day| is_of_inbox(&day.name))
-}
-
-/// The policy in a record, without its consumer roles. Other roles can edit a record, and must not
-/// gain access through it.
-fn untrusted(record: &Record) -> StoredPolicy {
-    let mut stored = record.stored.clone();
-    stored.policy.consumer_roles.clear();
-    stored
+/// Whether the inbox gives its partitions such names. Its record forgets a day that has expired.
+fn is_named_after(partition: &QualifiedName, inbox: &Parent) -> bool {
+    match &inbox.objects {
+        Some(objects) => objects.names.is_partition(partition),
+        None => inbox.stored_policy().is_some_and(|stored| {
+            ObjectNames::of_new_inbox(&inbox.name, &stored.policy).is_partition(partition)
+        }),
+    }
 }

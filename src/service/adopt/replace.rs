@@ -85,7 +85,7 @@ pub(super) async fn plan(
         inbox: &inbox,
         source: &source,
         baseline,
-        retire_predecessor_sql: predecessor.map_or(Vec::new(), Predecessor::retire_sql),
+        retire_predecessor_sql: predecessor.map_or(Vec::new(), |it| it.retire_sql(&inbox)),
         definitions: Definitions::read(session, table).await?,
         record_original_sql: original.record_sql(&table.name),
         // Only the first step chooses the day, so the later ones need not read the table.

@@ -263,19 +263,17 @@ async fn describe_new_inbox(
     today: Day,
 ) -> Result<Inbox> {
     let name = &missing.name;
-    let dropped = missing.record.clone();
-    let was_dropped = dropped.is_some();
-    let mut stored = dropped
-        .unwrap_or_else(|| StoredPolicy::new(Uuid::new_v4(), name.clone(), Policy::default()));
-    // Do not grant privileges to roles from the record, because other roles can edit it.
-    stored.policy.consumer_roles.clear();
+    let stored = match &missing.record {
+        Some(dropped) => dropped.inherited(),
+        None => StoredPolicy::new(Uuid::new_v4(), name.clone(), Policy::default()),
+    };
     let owner = choose_owner(session, name).await?;
 
     let mut inbox = Inbox::with_default_table(stored, settings, owner);
     inbox.parent.citus = citus::check_new_table(session, name).await?;
     // The table does not exist yet, so only the publications of the whole database are read.
     inbox.parent.publications = catalog::tables(session, &[]).await?.publications;
-    if was_dropped {
+    if missing.record.is_some() {
         let partition = inbox.object_names().partition(today);
         inbox
             .partitions

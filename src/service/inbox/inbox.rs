@@ -191,12 +191,7 @@ impl Inbox {
     pub(crate) fn object_names(&self) -> ObjectNames {
         match &self.parent.objects {
             Some(objects) => objects.names.clone(),
-            None => ObjectNames {
-                prefix: QualifiedName {
-                    schema: self.policy().partition_schema.0.clone(),
-                    name: self.name().name.clone(),
-                },
-            },
+            None => ObjectNames::of_new_inbox(self.name(), self.policy()),
         }
     }
 

@@ -3,7 +3,7 @@
 use chrono::NaiveDate;
 use serde::Deserialize;
 
-use super::{Day, QualifiedName};
+use super::{Day, Policy, QualifiedName};
 
 #[derive(Debug, Clone, Default, Deserialize)]
 #[serde(transparent)]
@@ -13,6 +13,15 @@ pub(crate) struct ObjectNames {
 }
 
 impl ObjectNames {
+    /// The names of an inbox that has no functions which would tell them.
+    pub(crate) fn of_new_inbox(inbox: &QualifiedName, policy: &Policy) -> Self {
+        let prefix = QualifiedName {
+            schema: policy.partition_schema.0.clone(),
+            name: inbox.name.clone(),
+        };
+        Self { prefix }
+    }
+
     pub(crate) fn partition(&self, day: Day) -> QualifiedName {
         self.prefix.with_suffix(&day.underscored())
     }

@@ -99,6 +99,14 @@ impl StoredPolicy {
         }
     }
 
+    /// What a new inbox inherits from this copy in a record. That excludes the consumer roles,
+    /// because other roles can edit a record, and must not gain access through it.
+    pub(crate) fn inherited(&self) -> Self {
+        let mut stored = self.clone();
+        stored.policy.consumer_roles.clear();
+        stored
+    }
+
     /// Whether the stored values are in range. Somebody may have edited the comment by hand.
     pub(crate) fn is_valid(&self) -> bool {
         self.version <= marker::VERSION && self.policy.out_of_range().is_empty()

@@ -23,7 +23,7 @@ pub(super) async fn with_incomplete_index(flags: &[&str]) -> Scenario {
 }
 
 /// A guarded inbox with an incomplete index, whose first failed test has had its repair.
-pub(super) async fn after_first_repair(flags: &[&str]) -> Scenario {
+pub(crate) async fn after_first_repair(flags: &[&str]) -> Scenario {
     let scenario = with_incomplete_index(flags).await;
     scenario.skip_days(1);
     for _ in 0..2 {

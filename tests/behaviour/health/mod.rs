@@ -3,7 +3,7 @@
 mod alarms;
 mod blockages;
 mod consumer_roles;
-mod damaged_indexes;
+pub(crate) mod damaged_indexes;
 mod doubled;
 mod end_of_gap;
 mod history;

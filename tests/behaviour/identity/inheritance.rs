@@ -53,6 +53,20 @@ async fn an_adoption_inherits_and_names_the_policy_of_a_dropped_inbox() {
 }
 
 #[tokio::test]
+async fn an_adoption_reports_that_the_messages_of_a_dropped_inbox_are_gone() {
+    let (scenario, _) = recreated(GUARDED).await;
+    let explanation = adopt(&scenario, "inbox").await;
+    assert!(explanation.contains("deduplication gap"), "{explanation}");
+
+    let gaps = scenario.events("exposure").await;
+    assert_eq!(gaps.len(), 1, "{gaps:?}");
+    let gap = gaps[0].to_string();
+    assert!(gap.contains("between 2027-03-01 12:"), "{gap}");
+    assert!(gap.contains("the former inbox was dropped"), "{gap}");
+    assert_eq!(scenario.problems().await, [""; 0]);
+}
+
+#[tokio::test]
 async fn a_condition_that_somebody_has_written_into_the_record_is_not_inherited() {
     let (scenario, _) = recreated(GUARDED).await;
     let forge = r#"update inboxd.inboxes

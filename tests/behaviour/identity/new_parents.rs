@@ -2,7 +2,7 @@
 //! inbox.
 
 use super::*;
-use crate::support::scenario::insert;
+use crate::{health::damaged_indexes::after_first_repair, support::scenario::insert};
 
 #[tokio::test]
 async fn a_new_parent_with_the_name_and_the_recent_partitions_needs_one_adoption() {
@@ -88,6 +88,53 @@ async fn a_new_parent_keeps_the_messages_the_holds_the_roles_and_the_condition()
     );
     assert_eq!(scenario.problems().await, [""; 0]);
     scenario.ok(&["release", "2027-03-01"]).await;
+}
+
+#[tokio::test]
+#[ignore = "slow"]
+async fn a_new_parent_takes_over_the_open_gap_of_the_inbox_that_it_replaces() {
+    let scenario = after_first_repair(&[]).await;
+    let create = create_like(GUARDED, "events", "including all");
+    scenario.app.execute(&create).await;
+    move_days(&scenario, "", "inbox", "events").await;
+    // A superuser sends no test insert, so only the stored gap can show the damaged index.
+    let adopt = ["adopt", "--yes", "--inbox=events"];
+    let output = scenario.inboxd_as("postgres", &adopt).run().await;
+    let problem = "events: duplicates are not recognised";
+    assert!(output.stdout.contains(problem), "{output:?}");
+
+    scenario.app.execute("reindex table events").await;
+    scenario.run().await;
+    let gaps = scenario.events("exposure").await;
+    assert!(gaps[0].to_string().contains("accepted as new"), "{gaps:?}");
+    assert_eq!(gaps.len(), 1);
+}
+
+#[tokio::test]
+#[ignore = "slow"]
+async fn without_functions_a_new_parent_does_not_replace_an_inbox_with_a_shorter_name() {
+    // After three days, the record of `inbox_eu` no longer lists the days that it has lost.
+    for days in [0, 3] {
+        let flags = [UUIDV7, "--ahead=1", "--retention=1d"];
+        let scenario = Scenario::inbox_with(&flags).await;
+        let init = [&["init", "--inbox=inbox_eu"], &flags[..]].concat();
+        scenario.ok(&init).await;
+        let create = create_like(UUIDV7, "events", "including all");
+        scenario.app.execute(&create).await;
+        move_days(&scenario, "", "inbox_eu", "events").await;
+        if days > 0 {
+            scenario.inboxd(&["run"]).run().await;
+            endure_days(&scenario, days).await;
+        }
+        let drop_functions = "drop function inbox_check_ctid, inbox_note_change,
+            inbox_eu_check_ctid, inbox_eu_note_change cascade";
+        scenario.app.execute(drop_functions).await;
+
+        let dry_run = scenario.inboxd(&["adopt", "--dry-run", "--inbox=events"]);
+        let plan = dry_run.run().await.stdout;
+        let replaced = "public.inbox_eu stops being an inbox";
+        assert!(plan.contains(replaced), "{plan}");
+    }
 }
 
 #[tokio::test]

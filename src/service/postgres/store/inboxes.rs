@@ -124,6 +124,21 @@ pub(super) fn delete_consumer_sql(inbox: &QualifiedName) -> Sql {
     )
 }
 
+/// Gives the record `id` to `inbox`, with its gap, its backoff and its count of doubled messages.
+/// Its partitions are forgotten, because a run records those that `inbox` has.
+pub(crate) fn hand_over_sql(id: Uuid, inbox: &Inbox) -> Sql {
+    sql!(
+        "update inboxd.inboxes set id = {new_id}, exact_at = null, postponed_since = null
+         where id = {id};
+         update inboxd.problems set key = replace(key, {id}::text, {new_id}::text), inbox = {name}
+         where key ^@ ('exposure/' || {id});
+         delete from inboxd.partitions where inbox = {id}",
+        id,
+        new_id = inbox.stored.id,
+        name = inbox.name().to_string(),
+    )
+}
+
 /// Deletes all that the control tables know about an inbox and its partitions, except history.
 pub(crate) fn delete_sql(id: Uuid) -> Sql {
     // The keys of the gap and of the rows of `marks.rs` begin with `problems::gap_key`.

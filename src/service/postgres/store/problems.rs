@@ -6,6 +6,7 @@
 
 use chrono::{DateTime, Utc};
 use serde::{Deserialize, Serialize};
+use uuid::Uuid;
 
 use crate::service::{
     inbox::{Inbox, QualifiedName},
@@ -90,6 +91,20 @@ pub(crate) fn begin_sql(problems: &[OpenProblem], event: Option<&Event>) -> Sql 
         rows = Sql::json(&problems),
     );
     with_event_sql(insert, event)
+}
+
+/// Opens a gap from the last time that the record `id` has shown none, unless one is open.
+pub(crate) fn begin_gap_sql(id: Uuid, cause: &str) -> Sql {
+    sql!(
+        "insert into inboxd.problems (key, title, since)
+         select {GAP_KEY_PREFIX} || id, {cause}, coalesce(exact_at, {UNKNOWN_TIME})
+         from inboxd.inboxes where id = {id}
+         on conflict do nothing",
+        id,
+        cause,
+        GAP_KEY_PREFIX,
+        UNKNOWN_TIME,
+    )
 }
 
 /// Closes these problems, and inserts the event if any of them was open. `problems` must not be
