@@ -14,12 +14,15 @@ mod guard_state;
 #[expect(clippy::module_inception, reason = "a type is in the file of its name")]
 mod inbox;
 mod key;
+mod losses;
 pub(crate) mod marker;
 mod object_names;
 mod partition;
 mod policy;
+mod policy_change;
 mod range;
 mod removal_rules;
+mod runway;
 mod safeguards;
 mod saved_rows;
 mod scope;
