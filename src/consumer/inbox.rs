@@ -53,7 +53,7 @@ pub enum Isolation {
 /// # Examples
 /// For a table that was created by `inboxd init`, you need only the table's name. For any other
 /// table, also specify the column that stores the id, and set the values of the other columns on
-/// each [`Message`].
+/// each [`Message`](super::Message).
 /// ```
 /// use inboxd::consumer::{Inbox, Message, MessageId};
 ///

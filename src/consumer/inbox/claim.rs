@@ -21,7 +21,7 @@ impl Inbox {
     /// is new or a duplicate.
     ///
     /// The transaction can be one that your code has begun, which you should end with
-    /// [`commit`](super::commit()). It can also be one that a framework has begun on this
+    /// [`commit`](crate::consumer::commit()). It can also be one that a framework has begun on this
     /// connection.
     ///
     /// **The library cannot protect a transaction that you own.** If your code commits or rolls

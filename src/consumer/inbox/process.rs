@@ -1,4 +1,4 @@
-//! Processes messages in a transaction of the library's own: claims them, calls the handler, commits.
+//! Processes messages in the library's own transaction: claims them, calls the handler, commits.
 
 use std::{
     slice,
@@ -108,12 +108,12 @@ impl Inbox {
     ///
     /// If one of the messages may have caused a failure, the batch is split in half, and each half
     /// is retried separately. This is repeated until only the message at fault fails, and the
-    /// others are committed. Each split is [counted](super::describe_metrics), and a warning with
-    /// its error is logged at most once a minute for each kind of error.
+    /// others are committed. Each split is [counted](crate::consumer::describe_metrics), and a
+    /// warning with its error is logged at most once a minute for each kind of error.
     ///
     /// A batch is not split after a lost connection, a lock timeout or
-    /// [`Failure::retry_after`](super::Failure::retry_after). In those cases, all messages of that
-    /// transaction fail.
+    /// [`Failure::retry_after`](crate::consumer::Failure::retry_after). In those cases, all
+    /// messages of that transaction fail.
     ///
     /// # Examples
     /// ```no_run

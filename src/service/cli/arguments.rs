@@ -99,8 +99,8 @@ pub(super) enum Command {
     Serve(Serve),
     #[command(about = RUN.summary, long_about = format!("{RUN} It first stores the settings from \
         the configuration file and the environment variables in the policy of each inbox.\n\n\
-        The exit code is 1 if the health status is failing, if a setting could not be stored, or if \
-        the partition for today or tomorrow is missing. Blocked consumers do not affect the exit \
+        The exit code is 1 if the health status is failing, if a setting could not be stored, or \
+        if the partition for today or tomorrow is missing. Blocked consumers do not affect the exit \
         code, because their wait may be short."))]
     Run(Table),
     /// Show or change the policy of an inbox.
@@ -182,8 +182,8 @@ pub(super) enum Command {
     #[command(about = RELEASE.summary, long_about = RELEASE.to_string())]
     Release(OnDay),
     #[command(about = ACKNOWLEDGE.summary, long_about = format!("{ACKNOWLEDGE}\n\n\
-        You can acknowledge lost messages, messages that were processed twice, a policy change that \
-        removes more data, or the warning about a publication or a unique index.\n\n\
+        You can acknowledge lost messages, messages that were processed twice, a policy change \
+        that removes more data, or the warning about a publication or a unique index.\n\n\
         Acknowledge a publication only if all of its readers ignore the inbox. If a reader such as \
         Debezium uses the rows of the inbox, follow the steps in docs/replication.md instead. \
         Otherwise, that reader stops receiving events for the inbox, without any error."))]
@@ -215,8 +215,8 @@ pub(super) enum Command {
   inboxd repair --inbox orders --reason \"moved to the new server\"")]
     Repair(Choice),
     #[command(about = PAUSE.summary, long_about = format!("{PAUSE}\n\n\
-        The command waits up to 10 minutes for an active maintenance run to end. The pause stays in \
-        force if that wait fails or is interrupted."))]
+        The command waits up to 10 minutes for an active maintenance run to end. The pause stays \
+        in force if that wait fails or is interrupted."))]
     #[command(after_help = "Example:
   inboxd pause --for 2h --reason \"database upgrade\"")]
     Pause {

@@ -83,6 +83,11 @@ pub(crate) async fn pause(
     context: &Context,
     end_from_now: impl FnOnce(DateTime<Utc>) -> DateTime<Utc>,
 ) -> Result<Paused> {
+    if context.audit.reason.as_deref() == Some(pause::RESUMED) {
+        return Err(Error::invalid(
+            "this reason is reserved for a pause that has ended",
+        ));
+    }
     let mut session = context.database.connect().await?;
     let Observation {
         now,

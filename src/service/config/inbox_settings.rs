@@ -2,26 +2,26 @@
 //!
 //! Each setting is parsed separately, so that every invalid one is reported.
 
+use std::iter::once;
+
+use clap::Args;
 use serde_json::{Map, Value};
 
 use super::{Variables, input};
 use crate::service::inbox::{InvalidSetting, QualifiedName, Settings};
 
-/// Each setting is also an environment variable: `retention` is `INBOXD_RETENTION`.
-const KEYS: [&str; 9] = [
-    "table",
-    "retention",
-    "ahead",
-    "removal_delay",
-    "on_expiry",
-    "consumer_roles",
-    "partition_by",
-    "partition_schema",
-    "keep_while",
-];
+/// The names of the fields of [`Settings`]. All but `table` have a flag of that name.
+fn keys() -> Vec<String> {
+    let command = Settings::augment_args(clap::Command::default());
+    let flags = command
+        .get_arguments()
+        .map(|flag| flag.get_id().to_string());
+    once("table".into()).chain(flags).collect()
+}
 
+/// Each setting is also an environment variable: `retention` is `INBOXD_RETENTION`.
 pub(super) fn variable_names() -> impl Iterator<Item = String> {
-    KEYS.into_iter().map(variable_name)
+    keys().into_iter().map(|key| variable_name(&key))
 }
 
 fn variable_name(key: &str) -> String {
@@ -128,7 +128,7 @@ pub(super) fn from_flags_and_variables(
 /// Returns the settings of those variables that can be parsed, and adds the others to `errors`.
 fn parse_variables(variables: &Variables, errors: &mut Vec<String>) -> Settings {
     let mut settings = Settings::default();
-    for key in KEYS {
+    for key in &keys() {
         let variable = variable_name(key);
         let Some(text) = variables.get(&variable) else {
             continue;

@@ -103,7 +103,6 @@ impl Inbox {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use crate::service::fixtures::*;
 
     #[test]

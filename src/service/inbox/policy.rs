@@ -1,6 +1,6 @@
 //! The policy of an inbox: how long it keeps messages, and what becomes of an expired partition.
 
-use std::time::Duration;
+use std::{slice, time::Duration};
 
 use clap::ValueEnum;
 use serde::{Deserialize, Serialize};
@@ -70,6 +70,15 @@ pub(crate) enum OnExpiry {
     Keep,
 }
 
+/// One setting of a policy, in the forms that people read and type.
+pub(crate) struct Setting {
+    /// The name in the configuration file.
+    pub(crate) name: &'static str,
+    pub(crate) text: String,
+    /// The value as its flag takes it. `None` if the setting has no value.
+    pub(crate) argument: Option<String>,
+}
+
 /// A setting whose value is not accepted. The value itself is left out, because it may be secret.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct InvalidSetting {
@@ -115,33 +124,45 @@ impl Policy {
         }
     }
 
-    /// The name and the value of each setting, for people to read.
-    pub(crate) fn rows(&self, partition_by: PartitionBy) -> [(&'static str, String); 8] {
-        let retention = self.retention.map_or("unknown".into(), format::duration);
-        let roles: Vec<String> = self
-            .consumer_roles
-            .iter()
-            .map(Identifier::to_string)
-            .collect();
-        let roles = if roles.is_empty() {
-            "-".into()
-        } else {
-            roles.join(", ")
+    /// The list of all settings, from which every text and every command gets them.
+    pub(crate) fn settings(&self) -> [Setting; 7] {
+        let duration = |name, value: Option<Duration>| Setting {
+            name,
+            text: value.map_or("unknown".into(), format::duration),
+            argument: value.map(format::duration_argument),
         };
-        let keep_while = match &self.keep_while {
-            Some(condition) => format!("`{condition}`"),
-            None => "-".into(),
+        let setting = |name, text: String, argument: String| Setting {
+            name,
+            text: if argument.is_empty() {
+                "-".into()
+            } else {
+                text
+            },
+            argument: (!argument.is_empty()).then_some(argument),
         };
+        let word = |name, value: String| setting(name, value.clone(), value);
+        let names = |name, values: &[Identifier]| {
+            let quoted: Vec<String> = values.iter().map(Identifier::to_string).collect();
+            let plain: Vec<&str> = values.iter().map(|value| value.0.as_str()).collect();
+            setting(name, quoted.join(", "), plain.join(","))
+        };
+        let condition = self.keep_while.clone().unwrap_or_default();
         [
-            ("retention", retention),
-            ("ahead", self.ahead.to_string()),
-            ("removal_delay", format::duration(self.removal_delay)),
-            ("on_expiry", self.on_expiry.to_string()),
-            ("consumer_roles", roles),
-            ("keep_while", keep_while),
-            ("partition_by", partition_by.to_string()),
-            ("partition_schema", self.partition_schema.to_string()),
+            duration("retention", self.retention),
+            word("ahead", self.ahead.to_string()),
+            duration("removal_delay", Some(self.removal_delay)),
+            word("on_expiry", self.on_expiry.to_string()),
+            names("consumer_roles", &self.consumer_roles),
+            names("partition_schema", slice::from_ref(&self.partition_schema)),
+            setting("keep_while", format!("`{condition}`"), condition),
         ]
+    }
+
+    /// The name and the text of each setting of an inbox that has this policy.
+    pub(crate) fn rows(&self, partition_by: PartitionBy) -> Vec<(&'static str, String)> {
+        let mut rows = Vec::from(self.settings().map(|it| (it.name, it.text)));
+        rows.push(("partition_by", partition_by.to_string()));
+        rows
     }
 
     /// Describes a change, such as `retention changes from 30 days to 7 days`. `None` if the two

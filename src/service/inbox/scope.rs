@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::{OnExpiry, Policy, QualifiedName, Safeguards, Settings};
+use super::{Policy, QualifiedName, Safeguards, Settings};
 
 /// The inboxes that a command works on, and the policy settings that were given for them.
 ///
@@ -111,22 +111,15 @@ fn combine<'a>(entries: impl IntoIterator<Item = &'a Settings>, inbox: &Qualifie
 }
 
 /// Leaves out the settings that would make an inbox keep less than it does with these values.
-/// Two conditions cannot be compared, so any other `keep_while` may keep less.
 fn not_below(settings: Settings, floor: &Safeguards) -> Settings {
-    let keeps_tables = floor.on_expiry == Some(OnExpiry::Keep);
+    let lost = floor.beyond(&settings.apply_to(&Policy::default()));
     Settings {
-        retention: settings
-            .retention
-            .filter(|own| Some(*own) >= floor.retention),
+        retention: settings.retention.filter(|_| lost.retention.is_none()),
         removal_delay: settings
             .removal_delay
-            .filter(|own| Some(*own) >= floor.removal_delay),
-        on_expiry: settings
-            .on_expiry
-            .filter(|own| *own == OnExpiry::Keep || !keeps_tables),
-        keep_while: settings
-            .keep_while
-            .filter(|own| floor.keep_while.as_ref().is_none_or(|other| other == own)),
+            .filter(|_| lost.removal_delay.is_none()),
+        on_expiry: settings.on_expiry.filter(|_| lost.on_expiry.is_none()),
+        keep_while: settings.keep_while.filter(|_| lost.keep_while.is_none()),
         ..settings
     }
 }
@@ -134,7 +127,7 @@ fn not_below(settings: Settings, floor: &Safeguards) -> Settings {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::service::fixtures::*;
+    use crate::service::{fixtures::*, inbox::OnExpiry};
 
     fn ahead_setting(table: Option<&str>, ahead: u16) -> Settings {
         Settings {

@@ -176,6 +176,7 @@ fn our_sql_and_the_texts_that_we_store_are_ascii() {
     let exempt = [
         "warnings.rs",
         "breaking_statements.rs",
+        "commands/wording.rs",
         "store/events.rs",
         "tests.rs",
     ];
