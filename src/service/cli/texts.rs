@@ -467,8 +467,8 @@ pub(super) fn plan(plan: &Plan) -> String {
     }
     if !routine.is_empty() {
         text += &format!(
-            "From {} on, only the removals are listed. Add --json to see the nightly routine too, \
-             which has {}.\n",
+            "From {} on, only the removals are listed. Add --json to see the routine maintenance \
+             too, which has {}.\n",
             date(routine_from, clock::now()),
             format::count(routine.len(), "further step")
         );

@@ -161,7 +161,7 @@ async fn begin_saving(context: &Context, session: &mut Session, day: Day) -> Res
         if is_paused && partition.saved_rows.is_none() && inspect::publishes_new_tables(&inbox) {
             let cause = "maintenance is paused, and a publication would include the new table";
             let hint = format!("{}, and then repeat the hold", inboxd.advice_to_resume());
-            return Err(Error::refused(cause, hint));
+            return Err(Error::new(ErrorKind::Busy, cause).with_hint(hint));
         }
 
         let note = steps::describe_unsaved_rows(session, partition).await?;

@@ -12,7 +12,7 @@ use crate::service::{
 };
 
 /// How long after midnight UTC a run may close the previous day to inserts.
-const CLOSE_AFTER: TimeDelta = TimeDelta::minutes(1);
+pub(super) const CLOSE_AFTER: TimeDelta = TimeDelta::minutes(1);
 
 /// Plans to let inserts use the attached partitions, including those that `earlier` steps add.
 pub(super) fn open(inbox: &Inbox, earlier: &[Step], now: DateTime<Utc>) -> Option<Step> {

@@ -5,7 +5,7 @@
 //! expires, and one whenever a step is urgent. Those runs remove nothing, but they count towards
 //! the removal delay.
 
-use std::{iter::successors, time::Duration};
+use std::{cell::OnceCell, iter::successors, time::Duration};
 
 use chrono::{DateTime, TimeDelta, Utc};
 
@@ -13,10 +13,11 @@ use super::{
     Conditions, Cron, Step, Target,
     expire::{may_go, reason_to_attach, removal_at},
     freeze::forecast_freezes,
+    guard::CLOSE_AFTER,
     overdue::expiry_after_run,
     rules::plan,
 };
-use crate::service::inbox::{Day, Inbox, Partition};
+use crate::service::inbox::{Day, Inbox, Partition, PartitionBy};
 
 /// The run that closes yesterday's partition has begun by this time of the day.
 const NIGHTLY_RUN: TimeDelta = TimeDelta::minutes(2);
@@ -32,19 +33,17 @@ pub(crate) struct Timetable<'a> {
     inbox: &'a Inbox,
     cron: &'a Cron,
     conditions: Conditions,
-    /// Whether an urgent step makes the service start a run at once.
-    runs_now: bool,
+    runs_now: OnceCell<bool>,
 }
 
 impl<'a> Timetable<'a> {
     /// `conditions.now` is the time from which maintenance works, such as the end of a pause.
     pub(crate) fn new(inbox: &'a Inbox, cron: &'a Cron, conditions: Conditions) -> Self {
-        let due = plan(inbox, conditions);
         Self {
             inbox,
             cron,
             conditions,
-            runs_now: due.iter().any(|step| step.phase.is_urgent()),
+            runs_now: OnceCell::new(),
         }
     }
 
@@ -82,11 +81,15 @@ impl<'a> Timetable<'a> {
             return None;
         }
 
-        // A partition that still takes rows is closed at its end, or else by the next run.
-        let end = partition.range.to.instant();
-        let closed_at = end.map(|end| end.max(conditions.now));
+        // A partition that still takes rows is closed just after its end, or else by the next run.
+        let mut closed_at = partition.range.to.instant()?;
+        if inbox.partition_by == PartitionBy::InboxDay {
+            closed_at += CLOSE_AFTER;
+        }
+        let has_ended = partition.range.ends_by(conditions.now);
+        let recorded = partition.retained_from.filter(|_| has_ended);
         self.follow_runs_until_removal(Partition {
-            retained_from: partition.retained_from.or(closed_at),
+            retained_from: recorded.or(Some(closed_at.max(conditions.now))),
             ..partition.clone()
         })
     }
@@ -107,7 +110,7 @@ impl<'a> Timetable<'a> {
         let mut run = self.conditions;
         if partition.expiry.is_none() {
             run.now = run.now.max(expires_at);
-        } else if !self.runs_now {
+        } else if !self.runs_now() {
             run.now = self.any_run_from(run.now);
         }
         loop {
@@ -118,13 +121,23 @@ impl<'a> Timetable<'a> {
             }
             partition.expiry = expiry_after_run(&partition, rules, run, Duration::ZERO);
 
-            let run_after =
-                |step| self.any_run_from(due.min(now + rules.delay / step).max(expires_at));
+            let run_after = |part: u32| {
+                let step = (rules.delay / part).max(Duration::from_secs(1));
+                self.any_run_from(due.min(now + step).max(expires_at))
+            };
             run.now = run_after(LONG_STEP);
             if run.now > now + rules.delay / 2 {
                 run.now = run_after(SHORT_STEP);
             }
         }
+    }
+
+    /// Whether an urgent step makes the service start a run at once.
+    fn runs_now(&self) -> bool {
+        *self.runs_now.get_or_init(|| {
+            let due = plan(self.inbox, self.conditions);
+            due.iter().any(|step| step.phase.is_urgent())
+        })
     }
 
     /// The first run that begins at this time or later, whether it is scheduled or not.
@@ -133,5 +146,33 @@ impl<'a> Timetable<'a> {
         let nightly = Day::containing(just_before - NIGHTLY_RUN).end() + NIGHTLY_RUN;
         let scheduled = self.cron.next_run(just_before, None);
         scheduled.map_or(nightly, |at| at.min(nightly))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::service::fixtures::*;
+
+    #[test]
+    fn an_open_partition_is_dated_from_its_closing_whatever_the_delay() {
+        // Today is the 22nd, and the retention period is three days.
+        for (pattern, delay, expected) in [
+            ("*/10 * * * *", DAY, "27 00:02"),
+            ("0 3 * * *", DAY, "28 03:00"),
+            ("0 0 * * *", DAY, "28 00:00"),
+            ("0 12 * * *", DAY, "27 12:00"),
+            ("0 3 * * *", Duration::ZERO, "26 03:00"),
+            ("0 3 * * *", Duration::from_nanos(1), "26 03:00"),
+        ] {
+            let facts = Facts::guarded();
+            let mut inbox = facts.inbox();
+            inbox.stored.policy.removal_delay = delay;
+            let cron = Cron::try_from(pattern.to_owned()).unwrap();
+            let today = inbox.attached().find(|it| it.range == day(22).into());
+            let date = Timetable::new(&inbox, &cron, facts.conditions).removal_date(today.unwrap());
+            let date = date.unwrap().format("%d %H:%M").to_string();
+            assert_eq!(date, expected, "{pattern}, {delay:?}");
+        }
     }
 }

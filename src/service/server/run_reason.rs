@@ -24,9 +24,9 @@ pub(super) enum RunReason {
     PendingSettings(QualifiedName),
     /// This inbox has come from a dump, and no run has made its count due yet.
     Restored(QualifiedName),
-    /// A partition of this inbox has expired. The run begins its removal delay, so that the removal
-    /// date does not depend on whether the nightly run comes a second before or after the expiry.
-    Expiry(QualifiedName),
+    /// A partition has expired. The run begins its removal delay, so that the removal date does
+    /// not depend on whether the nightly run comes a second before or after the expiry.
+    Expiry,
     /// The catalog shows that a deduplication gap has begun or ended. Only a run records that.
     DeduplicationGap {
         /// The deduplication gap's key in `inboxd.problems`.
@@ -43,7 +43,7 @@ pub(super) fn from_inboxes(context: &Context, checked: &Checked) -> Vec<RunReaso
     reasons.extend(restored.map(|inbox| RunReason::Restored(inbox.name().clone())));
     for inbox in &checked.observation.inboxes {
         if has_expired_unseen(inbox, checked.observation.conditions()) {
-            reasons.push(RunReason::Expiry(inbox.name().clone()));
+            reasons.push(RunReason::Expiry);
         }
         if apply_settings::has_settings(context, inbox)
             && !checked.applied_settings.contains_key(&inbox.stored.id)

@@ -66,16 +66,22 @@ impl Scenario {
         }
     }
 
-    /// A copy of the scenario with this name, which only the first caller has to build.
+    /// The scenario with this name. Many are needed only once, so the first caller builds its own.
+    /// The others get copies of a second one.
     async fn prepared(name: &str, build: impl Future<Output = Self>) -> Self {
         /// A stopped server, and the time at which it has stopped.
         type Original = OnceCell<(Server, DateTime<Utc>)>;
         // Never dropped, as it is static. The cleanup processes remove the files.
         static ORIGINALS: Mutex<BTreeMap<String, Arc<Original>>> = Mutex::new(BTreeMap::new());
 
-        let original = Arc::clone(ORIGINALS.lock().unwrap().entry(name.into()).or_default());
+        let build = Box::pin(build);
+        let known = ORIGINALS.lock().unwrap().get(name).cloned();
+        let Some(original) = known else {
+            ORIGINALS.lock().unwrap().entry(name.into()).or_default();
+            return build.await;
+        };
         let build_and_stop = async || {
-            let server = Box::pin(build).await.server;
+            let server = build.await.server;
             server.stop();
             let now = server.clock.now();
             (server, now)

@@ -1,30 +1,14 @@
 //! Answers in words where a client asks for that. A browser gets a page instead of an error in
 //! JSON, and `Accept: text/plain` gets the result of a command as the command line prints it.
 
-use std::fmt::Display;
-
 use axum::{
-    Extension,
     extract::Request,
-    http::{StatusCode, header},
+    http::header,
     middleware::Next,
     response::{IntoResponse, Response},
 };
 
-use super::{error::ApiError, views};
-
-#[derive(Clone)]
-struct ResultText(String);
-
-/// The response of a command, with the text that can take its place.
-pub(super) fn with_text(text: impl Display, response: impl IntoResponse) -> Response {
-    (Extension(ResultText(text.to_string())), response).into_response()
-}
-
-/// The response of a command whose result has no form in JSON.
-pub(super) fn no_content(text: impl Display) -> Response {
-    with_text(text, StatusCode::NO_CONTENT)
-}
+use super::{error::ApiError, result_text::ResultText, views};
 
 /// Middleware that chooses the form of a response by the header `Accept`.
 pub(super) async fn negotiate(request: Request, next: Next) -> Response {

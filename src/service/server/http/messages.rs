@@ -7,8 +7,8 @@ use super::{
     access::Authorized,
     error::{ApiError, ApiResult},
     extract::Query,
-    for_people::no_content,
     inboxes::Items,
+    result_text::no_content,
 };
 use crate::service::{commands::message, inbox::QualifiedName, postgres::messages::Message};
 

@@ -9,6 +9,7 @@ mod inboxes;
 mod listener;
 mod messages;
 mod openapi;
+mod result_text;
 mod routes;
 mod runs;
 mod shutdown;

@@ -13,8 +13,8 @@ use super::{
     access::Authorized,
     error::{ApiError, ApiResult},
     extract::{Body, Path, Query, ReasonQuery, RequestBody},
-    for_people::{no_content, with_text},
     inboxes::Items,
+    result_text::{no_content, with_text},
 };
 use crate::service::{
     commands::{

@@ -18,6 +18,7 @@ use super::{
 };
 use crate::service::{
     commands::{message::check_forgettable, runs::find as find_run},
+    error::ErrorKind,
     inbox::QualifiedName,
     postgres::messages::Message,
     server::{
@@ -112,6 +113,7 @@ async fn group_by_inbox(
             let check = database.execute(check_forgettable(&context, key)).await;
             refusal = check
                 .err()
+                .filter(|error| error.kind == ErrorKind::InvalidData)
                 .map(|error| ApiError::from(error).detail_as_sentence());
         }
         found.push(FoundMessage {

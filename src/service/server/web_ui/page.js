@@ -107,9 +107,12 @@ async function confirmWithReason(button) {
   if (dialog.returnValue !== 'confirm') return;
 
   const { hours, reason } = Object.fromEntries(new FormData(form));
-  // Count the pause from the database's time, because the browser's clock may be wrong.
+  if (!hasHours) return { reason };
+
+  // Count the pause from the database's present time, because the browser's clock may be wrong.
+  await refresh();
   const until = new Date(Date.parse(byId('age')?.dateTime) + hours * HOUR_MS);
-  return hasHours ? { reason, body: JSON.stringify({ until }) } : { reason };
+  return { reason, body: JSON.stringify({ until }) };
 }
 
 // Waits for the end of the run that a request has started, and returns its result.
