@@ -21,7 +21,7 @@ use rdkafka::{
 use super::{
     bookmarks::Bookmarks,
     commit_offsets, log_checks,
-    log_ends::{Answer, Inspector},
+    log_ends::{Answer, Inspector, REQUEST_TIMEOUT},
     outages::Outages,
     settings::Settings,
     starts,
@@ -32,6 +32,9 @@ use crate::consumer::{broker::health::Health, lock};
 /// The facility of librdkafka's log. Its only warning says that an offset is outside the log, which
 /// librdkafka reports in no other way.
 const OFFSET_FACILITY: &str = "OFFSET";
+
+/// A broker that does not answer must not delay the last commit for long.
+const LAST_CHECK_TIMEOUT: Duration = Duration::from_secs(2);
 
 pub(super) type Client = BaseConsumer<Group>;
 
@@ -69,8 +72,22 @@ impl Group {
     }
 
     /// Compares the logs of the assigned partitions with their marks, and returns their ends.
-    pub(super) fn check_logs(&self, timeout: Duration) -> Answer {
-        log_checks::check(&self.inspector, &self.settings, &self.bookmarks, timeout)
+    pub(super) fn check_logs(&self) -> Answer {
+        log_checks::check(
+            &self.inspector,
+            &self.settings,
+            &self.bookmarks,
+            REQUEST_TIMEOUT,
+        )
+    }
+
+    /// Makes the marks cover the last records. The bookmarks are taken away meanwhile, or an
+    /// earlier check that is still in progress could take the place of this one.
+    pub(super) fn check_logs_before_leaving(&self) {
+        let taken = mem::take(&mut *lock(&self.bookmarks));
+        let checked =
+            log_checks::check_alone(&self.inspector, &self.settings, taken, LAST_CHECK_TIMEOUT);
+        *lock(&self.bookmarks) = checked;
     }
 
     /// A failure is only logged, because it can only cause redeliveries.

@@ -1,7 +1,7 @@
 //! Notices that a partition's log was cut or replaced, which librdkafka often misses. It then
 //! continues at its old offset, or at the cut, and skips records.
 
-use std::{collections::HashMap, time::Duration};
+use std::{collections::HashMap, mem, sync::Mutex, time::Duration};
 
 use rdkafka::{Offset, error::KafkaResult};
 
@@ -13,17 +13,16 @@ use super::{
 };
 use crate::{clock, consumer::lock};
 
-/// A log that has no record this close before its mark's time may be a new topic with old
-/// timestamps, so none of its records counts as processed.
-const LONGEST_CUT_MS: i64 = 60 * 60 * 1_000;
+/// How long before its time a mark has its anchor. This is a part of the mark's stored format.
+const ANCHOR_AGE_MS: i64 = 60 * 60 * 1_000;
 
 type Offsets = HashMap<Partition, i64>;
 
 /// Compares each mark with its log, and returns the ends of the logs.
 ///
 /// 1. A mark that the log agrees with moves up to the present.
-/// 2. Otherwise the bookmark is rewound to the cut, or to the mark's position if that is lower. It
-///    gets a mark of the new log, so that one cut causes only one rewind.
+/// 2. Otherwise the bookmark is rewound, as [`find_rewinds`] decides. It gets a mark of the new
+///    log, so that one cut causes only one rewind.
 /// 3. If a log has no leader or a request fails, the mark stays for the next check.
 pub(super) fn check(
     inspector: &Inspector,
@@ -41,8 +40,9 @@ pub(super) fn check(
     };
     let now_ms = clock::now().timestamp_millis();
     let present = logs.first_offsets(|_| now_ms)?;
+    let anchors = logs.first_offsets(|_| now_ms - ANCHOR_AGE_MS)?;
     let marked = logs.first_offsets(|partition| before[partition].mark.time_ms)?;
-    let cuts = find_cuts(&logs, settings, &before, &marked)?;
+    let rewinds = find_rewinds(&logs, settings, &before, marked)?;
 
     for (partition, bookmark) in lock(bookmarks).iter_mut() {
         let (Some(old), Some(&offset)) = (before.get(partition), present.get(partition)) else {
@@ -55,9 +55,9 @@ pub(super) fn check(
 
         let mut mark = old.mark;
         mark.position = old.position.unwrap_or(mark.position);
-        if let Some(&cut) = cuts.get(partition) {
-            bookmark.rewind(cut);
-            mark.position = bookmark.position.unwrap_or(cut);
+        if let Some(&start) = rewinds.get(partition) {
+            bookmark.rewind(start);
+            mark.position = bookmark.position.unwrap_or(start);
             tracing::warn!(
                 offset = mark.position,
                 "the log of {partition} was cut or replaced, as by an unclean leader election or \
@@ -66,41 +66,69 @@ pub(super) fn check(
             );
         }
         // An idle partition keeps its time, and so needs no commits.
-        if offset > mark.offset || cuts.contains_key(partition) {
-            (mark.time_ms, mark.offset) = (now_ms, offset);
+        if offset > mark.offset || rewinds.contains_key(partition) {
+            (mark.time_ms, mark.anchor, mark.offset) = (now_ms, anchors[partition], offset);
         }
         bookmark.set_mark(mark);
     }
     Ok(ends)
 }
 
+/// Checks bookmarks that no other thread has, and returns them. If the check fails, they keep their
+/// marks for the next one.
+pub(super) fn check_alone(
+    inspector: &Inspector,
+    settings: &Settings,
+    bookmarks: HashMap<Partition, Bookmark>,
+    timeout: Duration,
+) -> HashMap<Partition, Bookmark> {
+    let bookmarks = Mutex::new(bookmarks);
+    let _ = check(inspector, settings, &bookmarks, timeout);
+    mem::take(&mut *lock(&bookmarks))
+}
+
 /// Returns the offset from which to read again, for each log that contradicts its mark. `marked`
-/// has the first offsets at the times of the marks.
-fn find_cuts(
+/// has the first offsets at the times of the marks. That offset is the lower of the mark's position
+/// and this one:
+///
+/// 1. The anchor, if the log still agrees with it. The apparent cut would be too late, because the
+///    records that follow a cut can be older than the mark, as when a producer retries them.
+/// 2. Otherwise the beginning, because this may be a new topic.
+/// 3. In a group that starts at the end, the apparent cut. It has never wanted the older records.
+fn find_rewinds(
     logs: &Logs<'_>,
     settings: &Settings,
     bookmarks: &HashMap<Partition, Bookmark>,
-    marked: &Offsets,
+    mut marked: Offsets,
 ) -> KafkaResult<Offsets> {
-    let mut cuts = marked.clone();
-    cuts.retain(|partition, offset| *offset < bookmarks[partition].mark.offset);
-    if cuts.is_empty() {
-        return Ok(cuts);
+    marked.retain(|partition, offset| *offset < bookmarks[partition].mark.offset);
+    let mut rewinds = Offsets::new();
+    if marked.is_empty() {
+        return Ok(rewinds);
     }
 
-    let oldest = log_ends::ask(logs.inspector, cuts.keys(), Offset::Beginning, logs.timeout)?;
-    let recent = logs.first_offsets(|each| bookmarks[each].mark.time_ms - LONGEST_CUT_MS)?;
-    for (partition, cut) in &mut cuts {
-        let is_same_log = recent[partition] < *cut;
-        // A group that starts at the end has never wanted the oldest records.
-        let processed = if is_same_log || settings.starts_at_end() {
-            bookmarks[partition].mark.position.min(*cut)
+    let oldest = log_ends::ask(
+        logs.inspector,
+        marked.keys(),
+        Offset::Beginning,
+        logs.timeout,
+    )?;
+    let anchors = logs.first_offsets(|each| bookmarks[each].mark.time_ms - ANCHOR_AGE_MS)?;
+    for (partition, cut) in marked {
+        let mark = bookmarks[&partition].mark;
+        let sound_until = if settings.starts_at_end() {
+            cut
+        } else if anchors[&partition] == mark.anchor {
+            mark.anchor
         } else {
             0
         };
-        *cut = processed.max(oldest[partition].clone()?);
+        let start = sound_until
+            .min(mark.position)
+            .max(oldest[&partition].clone()?);
+        rewinds.insert(partition, start);
     }
-    Ok(cuts)
+    Ok(rewinds)
 }
 
 /// The logs of one check.

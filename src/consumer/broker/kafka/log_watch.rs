@@ -71,7 +71,7 @@ fn keep_asking(group: &Group, topics: &[String], reply: &watch::Sender<Answer>) 
                 // Without fetches, librdkafka would not look for new leaders for five minutes.
                 let _ = refresh_leaders(inspector, topics);
             }
-            group.check_logs(REQUEST_TIMEOUT)
+            group.check_logs()
         };
         was_complete = matches!(&answer, Ok(ends) if ends.values().all(Result::is_ok));
         let _ = reply.send(answer);

@@ -6,12 +6,18 @@
 use std::fmt;
 
 /// The first word of the metadata, with the number of its format.
-const FORMAT: &str = "inboxd:1";
+const FORMAT: &str = "inboxd:2";
+
+/// The format without an anchor.
+const FORMAT_1: &str = "inboxd:1";
 
 /// Every record before `offset` is older than `time_ms`. The default is true of any log.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(super) struct Mark {
     pub(super) time_ms: i64,
+    /// The first offset at or after a fixed while before `time_ms`. A log that was only cut still
+    /// has the same, which tells it from another log.
+    pub(super) anchor: i64,
     pub(super) offset: i64,
     /// The group's position when the log last agreed with the mark. A later position may belong to
     /// another log.
@@ -22,12 +28,15 @@ impl Mark {
     /// Returns `None` for the metadata of another program, or of a later format.
     pub(super) fn parse(metadata: &str) -> Option<Self> {
         let words: Vec<&str> = metadata.split(' ').collect();
-        let [FORMAT, time_ms, offset, position] = words[..] else {
-            return None;
+        let (time_ms, anchor, offset, position) = match words[..] {
+            [FORMAT, time_ms, anchor, offset, position] => (time_ms, anchor, offset, position),
+            [FORMAT_1, time_ms, offset, position] => (time_ms, "0", offset, position),
+            _ => return None,
         };
         let number = |word: &str| word.parse().ok().filter(|number| *number >= 0);
         Some(Self {
             time_ms: number(time_ms)?,
+            anchor: number(anchor)?,
             offset: number(offset)?,
             position: number(position)?,
         })
@@ -36,7 +45,12 @@ impl Mark {
 
 impl fmt::Display for Mark {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (time_ms, offset, position) = (self.time_ms, self.offset, self.position);
-        write!(f, "{FORMAT} {time_ms} {offset} {position}")
+        let Self {
+            time_ms,
+            anchor,
+            offset,
+            position,
+        } = self;
+        write!(f, "{FORMAT} {time_ms} {anchor} {offset} {position}")
     }
 }

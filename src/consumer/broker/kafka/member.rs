@@ -40,9 +40,6 @@ const POLL_TIMEOUT: Duration = Duration::from_millis(100);
 /// continues with the rest.
 const FINISH_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// A broker that does not answer must not delay the last commit for long.
-const LAST_CHECK_TIMEOUT: Duration = Duration::from_secs(2);
-
 /// How often the offsets to commit are passed to librdkafka.
 const STORE_INTERVAL: Duration = Duration::from_millis(100);
 
@@ -152,7 +149,7 @@ impl Poller {
 
         // The last commit needs a mark that covers the last records.
         self.store_offsets();
-        let _ = self.client.context().check_logs(LAST_CHECK_TIMEOUT);
+        self.client.context().check_logs_before_leaving();
 
         // The order matters. Store the offsets first, because revoking forgets them. Revoke before
         // leaving, so that the consumer drops its records before another member receives them.

@@ -4,7 +4,7 @@
 //! 2. Without such an offset, where `auto.offset.reset` says. The end is committed at once, or the
 //!    next owner would start at a later end, and skip the records in between.
 
-use std::{collections::HashMap, mem, sync::Mutex, time::Duration};
+use std::{collections::HashMap, time::Duration};
 
 use rdkafka::{
     Offset, TopicPartitionList,
@@ -20,7 +20,6 @@ use super::{
     settings::Settings,
     unacknowledged::Partition,
 };
-use crate::consumer::lock;
 
 const COORDINATOR_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -43,11 +42,7 @@ pub(super) fn choose<C: ConsumerContext>(
     }
     start_where_missing(inspector, settings, &mut bookmarks);
 
-    // If this check fails, the regular one repeats it, and reports the failure if it lasts.
-    let bookmarks = Mutex::new(bookmarks);
-    let _ = log_checks::check(inspector, settings, &bookmarks, REQUEST_TIMEOUT);
-
-    let mut bookmarks = mem::take(&mut *lock(&bookmarks));
+    let mut bookmarks = log_checks::check_alone(inspector, settings, bookmarks, REQUEST_TIMEOUT);
     for (partition, bookmark) in &mut bookmarks {
         if let Some(position) = bookmark.position
             && let Some(mut start) = assigned.find_partition(&partition.topic, partition.number)

@@ -205,7 +205,8 @@ async fn start_unclean(nodes: &[Node; 3], records: usize) -> Kafka {
         ("min.insync.replicas", "1"),
     ];
     broker.configure(QUEUE, &unclean).await;
-    broker.send_stamped(0..records, in_minutes(0)).await;
+    // A rewind goes back to the records of the last hour.
+    broker.send_stamped(0..records, in_minutes(-120)).await;
     broker.commit(&[(0, 0)]).await;
     broker
 }

@@ -96,15 +96,20 @@ async fn the_last_commit_before_a_stop_skips_nothing_of_a_topic_that_was_created
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_shorter_new_topic_with_older_timestamps_is_not_taken_for_a_cut() {
-    let (mut broker, database) = (start().await, prepared().await);
-    let member = member_at_25(&mut broker, &database).await;
-    member.signal("STOP");
-    broker.create_again().await;
-    broker.send_stamped(25..35, in_minutes(-120)).await;
-    member.signal("CONT");
+    let check = async |[first_minutes, last_minutes]: [i64; 2]| {
+        let (mut broker, database) = (start().await, prepared().await);
+        let member = member_at_25(&mut broker, &database).await;
+        marked(&broker, 25, 25).await;
+        member.signal("STOP");
+        broker.create_again().await;
+        broker.send_stamped(25..30, in_minutes(first_minutes)).await;
+        broker.send_stamped(30..35, in_minutes(last_minutes)).await;
+        member.signal("CONT");
 
-    worked(&database, 35).await;
-    marked(&broker, 10, 10).await;
+        worked(&database, 35).await;
+        marked(&broker, 10, 10).await;
+    };
+    tokio::join!(check([-120, -120]), check([-30, -30]), check([-120, -30]));
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -119,26 +124,31 @@ async fn a_member_that_stops_commits_a_mark_that_covers_its_last_record() {
     marked(&broker, 2, 2).await;
 }
 
-/// Later versions must still understand the marks of format 1, so do not change those here.
+/// Later versions must still understand the marks of these formats, so do not change those here.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_committed_mark_moves_the_start_only_backwards_and_other_metadata_is_ignored() {
     let check = async |(committed, metadata, expected)| {
         let broker = start().await;
         // The records are from 2023.
         broker.configure(QUEUE, &[("retention.ms", "-1")]).await;
-        broker.send_stamped(0..20, 1_699_999_999_000).await;
+        broker.send_stamped(0..10, 1_699_990_000_000).await;
+        broker.send_stamped(10..20, 1_699_999_999_000).await;
         broker.send_stamped(20..40, 1_700_000_001_000).await;
         commit_with(&broker, committed, metadata).await;
         assert_eq!(first_offset(&broker).await, Some(expected), "{metadata}");
         assert_eq!(count_warnings(&["outside the log", &broker.prefix]), 0);
     };
     let cases = [
-        (30, "inboxd:1 1700000000000 20 10", 30), // sound
-        (30, "inboxd:1 1700000000000 30 30", 20), // cut, and filled again
-        (50, "inboxd:1 1700000000000 50 50", 20), // cut, and still shorter
-        (30, "inboxd:1 1700000000000 30 10", 10), // cut during a backlog
-        (5, "inboxd:1 1700000000000 30 30", 5),   // moved back by a tool that keeps the metadata
-        (30, "inboxd:1 1800000000000 50 50", 0),  // replaced by much older records
+        (30, "inboxd:2 1700000000000 10 20 10", 30), // sound
+        (30, "inboxd:2 1700000000000 10 30 30", 10), // cut, and filled again
+        (50, "inboxd:2 1700000000000 10 50 50", 10), // cut, and still shorter
+        (30, "inboxd:2 1700000000000 10 30 7", 7),   // cut during a backlog
+        (5, "inboxd:2 1700000000000 10 30 30", 5),   // moved back by a tool that keeps the metadata
+        (30, "inboxd:2 1700000000000 12 30 30", 0),  // replaced
+        (30, "inboxd:2 1800000000000 45 50 50", 0),  // replaced by much older records
+        (30, "inboxd:1 1700000000000 20 10", 30),    // sound
+        (30, "inboxd:1 1700000000000 30 30", 0),     // cut or replaced
+        (30, "inboxd:3 1700000000000 10 30 30", 30),
         (30, "inboxd:2 1700000000000 30 30", 30),
         (30, "inboxd:1 1700000000000 30 30 30", 30),
         (30, "inboxd:1 1700000000000 30 -1", 30),
