@@ -1,8 +1,8 @@
-//! The consumer's in-memory queue. Messages with the same ordering key form a "lane". A lane is
-//! first in, first out, and only one batch at a time may take from it, which keeps keys in order.
+//! The consumer's in-memory queue. Of the messages with the same ordering key, only the first is
+//! scheduled. The others follow in its batch or once that is settled, which keeps keys in order.
 
 use std::{
-    collections::{BTreeMap, BTreeSet, HashMap, VecDeque},
+    collections::{BTreeMap, HashMap, VecDeque, hash_map::Entry},
     mem,
     sync::Arc,
     time::Duration,
@@ -24,18 +24,16 @@ use crate::consumer::{
     },
 };
 
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
-enum Lane {
-    Key(Arc<[u8]>),
-    /// A message without an ordering key gets its own lane, so it never waits for another message.
-    Own(u64),
-}
+type OrderingKey = Arc<[u8]>;
+
+/// Messages by the time at which they are due, and then by their number.
+type Timetable<R> = BTreeMap<(Instant, u64), Held<R>>;
 
 /// A message that is about to enter the queue.
 pub(crate) struct Arrival<R> {
     pub(crate) received: Received<R>,
     pub(crate) id: Option<MessageId>,
-    pub(crate) ordering_key: Option<Arc<[u8]>>,
+    pub(crate) ordering_key: Option<OrderingKey>,
     /// False if the message has no id, or if the function for its ordering key has panicked.
     pub(crate) has_place_in_order: bool,
     /// The row to insert into the inbox, or the error for which the message has none.
@@ -60,7 +58,8 @@ pub(crate) struct Held<R> {
     pub(crate) history: History,
     /// When the message may be processed: its arrival time, or the end of its pause before a retry.
     due: Instant,
-    lane: Lane,
+    /// A message without an ordering key never waits for another message.
+    ordering_key: Option<OrderingKey>,
     /// The place of the message in the order of arrival.
     pub(crate) number: u64,
 }
@@ -105,18 +104,20 @@ impl<R> Held<R> {
     }
 }
 
-/// Each lane is either ready, asleep, urgent, or blocked by a batch that is being processed.
+/// Each waiting message is either ready, asleep, urgent, or a follower.
 pub(crate) struct Queue<R> {
-    lanes: HashMap<Lane, VecDeque<Held<R>>>,
-    /// The lanes whose first message is due, in the order in which they are served.
-    ready: VecDeque<Lane>,
-    /// The lanes whose first message waits for a retry, with the time of that retry.
-    asleep: BTreeSet<(Instant, Lane)>,
-    /// The lanes whose message must be saved from the broker's delivery limit, with the time at
-    /// which it is due. Such a message needs no handler, so it must not wait for one.
-    urgent: BTreeSet<(Instant, Lane)>,
+    /// The messages that are due, in the order in which they are served.
+    ready: VecDeque<Held<R>>,
+    /// The messages that wait for a retry.
+    asleep: Timetable<R>,
+    /// The messages that must be saved from the broker's delivery limit. Such a message needs no
+    /// handler, so it must not wait for one.
+    urgent: Timetable<R>,
+    /// The messages that wait for an earlier one. A key has an entry, which may be empty, for as
+    /// long as one of its messages is scheduled or being processed.
+    followers: HashMap<OrderingKey, VecDeque<Held<R>>>,
     batch_size: usize,
-    /// The number of messages in the lanes, without those that are being processed.
+    /// The number of messages, without those that are being processed.
     waiting: usize,
     /// The arrival time of each message by its number, including those that are being processed.
     arrivals: BTreeMap<u64, Instant>,
@@ -130,10 +131,10 @@ pub(crate) struct Queue<R> {
 impl<R: Receipt> Queue<R> {
     pub(crate) fn new(batch_size: usize) -> Self {
         Self {
-            lanes: HashMap::new(),
             ready: VecDeque::new(),
-            asleep: BTreeSet::new(),
-            urgent: BTreeSet::new(),
+            asleep: Timetable::new(),
+            urgent: Timetable::new(),
+            followers: HashMap::new(),
             batch_size,
             waiting: 0,
             arrivals: BTreeMap::new(),
@@ -173,7 +174,7 @@ impl<R: Receipt> Queue<R> {
         self.last_arrival.elapsed()
     }
 
-    /// Adds a message at the end of its lane.
+    /// Adds a message behind those with the same ordering key.
     pub(crate) fn push(&mut self, arrival: Arrival<R>) {
         let now = Instant::now();
         self.last_number += 1;
@@ -182,10 +183,6 @@ impl<R: Receipt> Queue<R> {
         self.last_arrival = now;
         self.arrivals.insert(self.last_number, now);
 
-        let lane = match arrival.ordering_key {
-            Some(key) => Lane::Key(key),
-            None => Lane::Own(self.last_number),
-        };
         // A message without a row would fail any batch that it joined.
         let max_batch = match arrival.message {
             Ok(_) => self.batch_size,
@@ -202,20 +199,17 @@ impl<R: Receipt> Queue<R> {
             max_batch,
             history: History::default(),
             due: now,
-            lane: lane.clone(),
+            ordering_key: arrival.ordering_key,
             number: self.last_number,
         };
 
-        // A lane that exists is already ready, asleep or blocked, so only a new one is scheduled.
-        if let Some(messages) = self.lanes.get_mut(&lane) {
-            messages.push_back(held);
-        } else if held.limit.is_reached {
-            self.lanes.insert(lane.clone(), VecDeque::from([held]));
-            self.urgent.insert((now, lane));
-        } else {
-            self.lanes.insert(lane.clone(), VecDeque::from([held]));
-            self.ready.push_back(lane);
+        if let Some(key) = &held.ordering_key {
+            match self.followers.entry(Arc::clone(key)) {
+                Entry::Occupied(followers) => return followers.into_mut().push_back(held),
+                Entry::Vacant(entry) => entry.insert(VecDeque::new()),
+            };
         }
+        self.schedule(held, now);
     }
 
     /// Returns when the next batch can be ready, because a retry is due or `batch_wait` is over.
@@ -227,8 +221,8 @@ impl<R: Receipt> Queue<R> {
     ) -> Option<Instant> {
         let next_retry = self
             .asleep
-            .first()
-            .map(|(due, _)| retries_from.map_or(*due, |from| from.max(*due)));
+            .first_key_value()
+            .map(|((due, _), _)| retries_from.map_or(*due, |from| from.max(*due)));
         let next_batch = self.batch_deadline(batch_wait);
         [next_retry, next_batch].into_iter().flatten().min()
     }
@@ -252,11 +246,7 @@ impl<R: Receipt> Queue<R> {
 
     /// Removes the next urgent message that is due, as a batch of its own.
     pub(crate) fn take_urgent(&mut self) -> Option<Vec<Held<R>>> {
-        self.urgent
-            .first()
-            .filter(|(due, _)| *due <= Instant::now())?;
-        let (_, lane) = self.urgent.pop_first()?;
-        let held = self.lanes.get_mut(&lane)?.pop_front()?;
+        let held = pop_due(&mut self.urgent, Instant::now())?;
         self.waiting -= 1;
         Some(vec![held])
     }
@@ -265,12 +255,11 @@ impl<R: Receipt> Queue<R> {
     /// because returning them to the broker would bring them closer to that limit.
     pub(crate) fn hurry_those_near_limit(&mut self) {
         let now = Instant::now();
-        for lane in self.unschedule_lanes() {
-            let first = self.lanes.get(&lane).and_then(VecDeque::front);
-            if first.is_some_and(|held| held.limit.back_of_queue.is_some()) {
-                self.urgent.insert((now, lane));
+        for held in self.unschedule_all() {
+            if held.limit.back_of_queue.is_some() {
+                self.urgent.insert((now, held.number), held);
             } else {
-                self.schedule_lane(lane);
+                self.schedule(held, now);
             }
         }
     }
@@ -278,7 +267,8 @@ impl<R: Receipt> Queue<R> {
     /// Describes the attempt that begins now at a batch from [`Queue::take`].
     pub(crate) fn begin_attempt(&self, batch: &[Held<R>], is_prefetch_full: bool) -> Attempt {
         let has_followers = |held: &Held<R>| {
-            let followers = self.lanes.get(&held.lane);
+            let key = held.ordering_key.as_ref();
+            let followers = key.and_then(|key| self.followers.get(key));
             followers.is_some_and(|followers| !followers.is_empty())
         };
         Attempt {
@@ -293,24 +283,30 @@ impl<R: Receipt> Queue<R> {
         for held in batch {
             self.remove_from_totals(held);
         }
-        for lane in lanes_of(batch) {
-            self.schedule_lane(lane);
+        // The messages of one key are next to each other.
+        let now = Instant::now();
+        for same_key in batch.chunk_by(|a, b| a.ordering_key == b.ordering_key) {
+            self.schedule_follower(&same_key[0], now);
         }
     }
 
     /// Returns a failed batch to the queue, ahead of later messages with the same ordering keys.
     pub(crate) fn put_back(&mut self, batch: Vec<Held<R>>) {
-        let lanes = lanes_of(&batch);
+        let now = Instant::now();
         let has_revoked = batch.iter().any(Held::is_revoked);
-
         self.waiting += batch.len();
-        // In reverse, so that pushing to the front restores the original order.
-        for held in batch.into_iter().rev() {
-            let messages = self.lanes.entry(held.lane.clone()).or_default();
-            messages.push_front(held);
-        }
-        for lane in lanes {
-            self.schedule_lane(lane);
+
+        let mut batch = batch.into_iter().peekable();
+        while let Some(first) = batch.next() {
+            if let Some(followers) = self.followers_of(&first) {
+                let later = followers.len();
+                while let Some(next) = batch.next_if(|next| next.ordering_key == first.ordering_key)
+                {
+                    followers.push_back(next);
+                }
+                followers.rotate_left(later);
+            }
+            self.schedule(first, now);
         }
 
         // Do not wait for the next sweep: a revoked message would be taken again at once.
@@ -322,31 +318,37 @@ impl<R: Receipt> Queue<R> {
     /// Drops the queued messages that the broker has taken back after a disconnect or a rebalance.
     pub(crate) fn drop_revoked(&mut self) {
         let mut revoked = Vec::new();
-        for messages in self.lanes.values_mut() {
+        for messages in self.followers.values_mut() {
             if messages.iter().any(Held::is_revoked) {
                 let (gone, kept): (VecDeque<_>, _) = messages.drain(..).partition(Held::is_revoked);
                 *messages = kept;
                 revoked.extend(gone);
             }
         }
-        if revoked.is_empty() {
-            return;
+
+        let timed = self.asleep.values().chain(self.urgent.values());
+        if self.ready.iter().chain(timed).any(Held::is_revoked) {
+            let now = Instant::now();
+            for held in self.unschedule_all() {
+                if held.is_revoked() {
+                    self.schedule_follower(&held, now);
+                    revoked.push(held);
+                } else {
+                    self.schedule(held, now);
+                }
+            }
         }
 
         self.waiting -= revoked.len();
         for held in &revoked {
             self.remove_from_totals(held);
         }
-        // The first message of any lane may have changed.
-        for lane in self.unschedule_lanes() {
-            self.schedule_lane(lane);
-        }
     }
 
     /// Takes a batch, if it is full or has waited long enough.
     fn take_batch(&mut self, now: Instant, batch_wait: Duration) -> Option<Vec<Held<R>>> {
-        while let Some(lane) = self.wake_next_lane(now) {
-            self.ready.push_back(lane);
+        while let Some(held) = pop_due(&mut self.asleep, now) {
+            self.ready.push_back(held);
         }
         (self.batch_deadline(batch_wait)? <= now).then(|| self.fill_batch(now))
     }
@@ -354,26 +356,22 @@ impl<R: Receipt> Queue<R> {
     /// Takes a message that has not been tried yet. If there is none, and the round has begun, it
     /// takes the retry that has been due for the longest time.
     fn take_in_pause(&mut self, now: Instant, retries_from: Instant) -> Option<Held<R>> {
-        while let Some(lane) = self.ready.pop_front() {
-            let messages = self.lanes.get_mut(&lane)?;
-            let first = messages.front()?;
-            if first.is_untried() {
-                return messages.pop_front();
+        while let Some(held) = self.ready.pop_front() {
+            if held.is_untried() {
+                return Some(held);
             }
-            self.asleep.insert((first.due, lane));
+            self.asleep.insert((held.due, held.number), held);
         }
 
         if now < retries_from {
             return None;
         }
-        let lane = self.wake_next_lane(now)?;
-        self.lanes.get_mut(&lane)?.pop_front()
+        pop_due(&mut self.asleep, now)
     }
 
-    /// When the batch that begins with the first ready lane may start.
+    /// When the batch that begins with the first ready message may start.
     fn batch_deadline(&self, batch_wait: Duration) -> Option<Instant> {
-        let lane = self.ready.front()?;
-        let first = self.lanes.get(lane)?.front()?;
+        let first = self.ready.front()?;
         let is_full = self.waiting >= first.max_batch;
         // A message with a lowered `max_batch` has failed or has no inbox row. It does not wait for
         // a batch to fill.
@@ -385,35 +383,32 @@ impl<R: Receipt> Queue<R> {
         }
     }
 
-    /// Removes the first of the sleeping lanes, if it is due.
-    fn wake_next_lane(&mut self, now: Instant) -> Option<Lane> {
-        self.asleep.first().filter(|(due, _)| *due <= now)?;
-        self.asleep.pop_first().map(|(_, lane)| lane)
-    }
-
-    /// Takes messages from the ready lanes in turn, until the next one does not fit in the batch.
+    /// Takes the ready messages in turn, each with its followers, until the next one does not fit.
     fn fill_batch(&mut self, now: Instant) -> Vec<Held<R>> {
         // The smallest `max_batch` among the messages taken so far.
         let mut limit = self.batch_size;
         let mut batch = Vec::with_capacity(limit.min(self.waiting));
-        while let Some(lane) = self.ready.front()
-            && let Some(messages) = self.lanes.get_mut(lane)
-        {
-            let length_before = batch.len();
-            while let Some(held) = messages
-                .pop_front_if(|held| held.due <= now && batch.len() < limit.min(held.max_batch))
-            {
-                limit = limit.min(held.max_batch);
-                batch.push(held);
+        let mut take_if_it_fits = |messages: &mut VecDeque<Held<R>>, taken: usize| {
+            let fits = |held: &mut Held<R>| held.due <= now && taken < limit.min(held.max_batch);
+            let held = messages.pop_front_if(fits)?;
+            limit = limit.min(held.max_batch);
+            Some(held)
+        };
+
+        while let Some(first) = take_if_it_fits(&mut self.ready, batch.len()) {
+            let followers = self.followers_of(&first);
+            batch.push(first);
+            if let Some(followers) = followers {
+                while let Some(next) = take_if_it_fits(followers, batch.len()) {
+                    batch.push(next);
+                }
             }
-            // The first message of a ready lane is due, so it was left only because it did not fit.
-            if batch.len() == length_before {
-                break;
-            }
-            // The lane is now blocked, until its batch is settled or put back.
-            self.ready.pop_front();
         }
         batch
+    }
+
+    fn followers_of(&mut self, held: &Held<R>) -> Option<&mut VecDeque<Held<R>>> {
+        self.followers.get_mut(held.ordering_key.as_ref()?)
     }
 
     fn remove_from_totals(&mut self, held: &Held<R>) {
@@ -421,34 +416,39 @@ impl<R: Receipt> Queue<R> {
         self.bytes -= held.delivery.payload.len();
     }
 
-    /// Makes a lane urgent, ready or asleep, as its first message requires. Removes an empty lane.
-    fn schedule_lane(&mut self, lane: Lane) {
-        let Some(first) = self.lanes.get(&lane).and_then(VecDeque::front) else {
-            self.lanes.remove(&lane);
-            return;
-        };
-        if first.limit.is_reached {
-            self.urgent.insert((first.due, lane));
-        } else if first.due <= Instant::now() {
-            self.ready.push_back(lane);
+    /// Makes a message urgent, ready or asleep. No earlier message may have its ordering key.
+    fn schedule(&mut self, held: Held<R>, now: Instant) {
+        if held.limit.is_reached {
+            self.urgent.insert((held.due, held.number), held);
+        } else if held.due <= now {
+            self.ready.push_back(held);
         } else {
-            self.asleep.insert((first.due, lane));
+            self.asleep.insert((held.due, held.number), held);
         }
     }
 
-    /// Returns every lane that is not blocked. The caller must schedule each of them again.
-    fn unschedule_lanes(&mut self) -> Vec<Lane> {
-        let mut lanes = Vec::from(mem::take(&mut self.ready));
-        for timed in [&mut self.asleep, &mut self.urgent] {
-            lanes.extend(mem::take(timed).into_iter().map(|(_, lane)| lane));
+    /// Schedules the successor of a message that has left, or else forgets its ordering key.
+    fn schedule_follower(&mut self, gone: &Held<R>, now: Instant) {
+        if let Some(next) = self.followers_of(gone).and_then(VecDeque::pop_front) {
+            self.schedule(next, now);
+        } else if let Some(key) = &gone.ordering_key {
+            self.followers.remove(key);
         }
-        lanes
+    }
+
+    /// Removes every scheduled message. The caller must schedule it again, or its follower.
+    fn unschedule_all(&mut self) -> Vec<Held<R>> {
+        let mut messages = Vec::from(mem::take(&mut self.ready));
+        for timetable in [&mut self.asleep, &mut self.urgent] {
+            messages.extend(mem::take(timetable).into_values());
+        }
+        messages
     }
 }
 
-/// The lanes of a batch, each once. The messages of one lane are next to each other.
-fn lanes_of<R>(batch: &[Held<R>]) -> Vec<Lane> {
-    let mut lanes: Vec<Lane> = batch.iter().map(|held| held.lane.clone()).collect();
-    lanes.dedup();
-    lanes
+/// Removes the first message of a timetable, if it is due.
+fn pop_due<R>(timetable: &mut Timetable<R>, now: Instant) -> Option<Held<R>> {
+    let first = timetable.first_entry()?;
+    let (due, _) = *first.key();
+    (due <= now).then(|| first.remove())
 }
