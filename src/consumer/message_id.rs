@@ -46,12 +46,16 @@ impl MessageId {
     /// `<nil>`, `None` or `undefined`. Producers send such values when they have no id, so
     /// unrelated messages would be mistaken for duplicates.
     pub fn new(id: impl fmt::Display) -> Result<Self, InvalidId> {
-        let id = id.to_string();
-        let is_placeholder = MISSING_VALUES.contains(&id.as_str())
-            || Uuid::try_parse(&id).is_ok_and(|uuid| uuid.is_nil() || uuid.is_max());
+        Self::from_text(&id.to_string())
+    }
+
+    /// Like [`MessageId::new`], but copies the text only once.
+    pub(super) fn from_text(id: &str) -> Result<Self, InvalidId> {
+        let is_placeholder = MISSING_VALUES.contains(&id)
+            || Uuid::try_parse(id).is_ok_and(|uuid| uuid.is_nil() || uuid.is_max());
         if id.trim().is_empty() || is_placeholder {
             return Err(InvalidId {
-                value: id,
+                value: id.to_owned(),
                 reason: "it is blank or a placeholder. Producers send such a value when a \
                     message has no id, so unrelated messages would be mistaken for duplicates",
             });

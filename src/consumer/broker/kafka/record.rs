@@ -33,14 +33,17 @@ pub(super) fn copy(message: &impl Message) -> (RawDelivery, Origin) {
     delivery.timestamp = millis.and_then(DateTime::from_timestamp_millis);
     delivery.position = Some(position_of(message, &delivery.topic, millis));
 
+    let headers = message.headers();
+    delivery
+        .headers
+        .reserve_exact(headers.map_or(0, Headers::count));
     let mut has_null_header = false;
-    for header in readable_headers(message.headers()) {
+    for header in readable_headers(headers) {
         has_null_header |= header.value.is_none();
         let value = header.value.unwrap_or_default();
         delivery.headers.push((header.key.into(), value.into()));
     }
-    let all_headers =
-        || readable_headers(message.headers()).fold(OwnedHeaders::new(), OwnedHeaders::insert);
+    let all_headers = || readable_headers(headers).fold(OwnedHeaders::new(), OwnedHeaders::insert);
 
     let origin = Origin {
         partition: message.partition(),

@@ -27,7 +27,7 @@ pub(super) fn to_delivery(message: StreamMessage, position: String) -> RawDelive
     delivery.headers = restore_headers(&message.headers);
     delivery.id_property = delivery
         .header(ID_HEADER)
-        .and_then(|id| MessageId::new(id).ok());
+        .and_then(|id| MessageId::from_text(id).ok());
     delivery.timestamp = Some(SystemTime::from(message.time).into());
     delivery.position = Some(position);
     delivery

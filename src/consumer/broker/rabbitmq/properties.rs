@@ -84,7 +84,7 @@ pub(super) fn take_delivery(message: &mut AmqpMessage) -> RawDelivery {
     delivery.id_property = properties
         .message_id()
         .as_ref()
-        .and_then(|id| MessageId::new(id).ok());
+        .and_then(|id| MessageId::from_text(id.as_str()).ok());
     delivery
 }
 

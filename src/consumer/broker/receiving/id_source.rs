@@ -37,7 +37,8 @@ impl IdSource {
     pub fn header(name: impl Into<String>) -> Self {
         let name = name.into();
         let place = format!("the header {name:?}");
-        Self::custom(move |delivery| MessageId::new(delivery.header(&name)?).ok()).with_place(place)
+        Self::custom(move |delivery| MessageId::from_text(delivery.header(&name)?).ok())
+            .with_place(place)
     }
 
     /// Takes the message id from the `message-id` property on RabbitMQ, or from the `Nats-Msg-Id`
@@ -57,7 +58,7 @@ impl IdSource {
     /// its messages are skipped as duplicates.
     #[must_use]
     pub fn position() -> Self {
-        Self::custom(|delivery| MessageId::new(delivery.position.as_deref()?).ok())
+        Self::custom(|delivery| MessageId::from_text(delivery.position.as_deref()?).ok())
             .with_place("the message's Kafka or JetStream position")
     }
 
