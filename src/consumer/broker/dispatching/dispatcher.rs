@@ -59,6 +59,8 @@ pub(crate) struct Dispatcher<'a, R> {
     acknowledging: Load,
     /// The most messages to hold: the prefetch, or the broker's own limit if that is lower.
     window: usize,
+    /// The most bytes to hold. Under a delivery limit, only the source's window bounds them.
+    window_bytes: usize,
     /// The number of attempts in progress.
     running: usize,
     /// The connection of the batch that has just committed, for the next one.
@@ -78,6 +80,7 @@ impl<'a, R: Receipt> Dispatcher<'a, R> {
             queue: Queue::new(settings.batch_size),
             acknowledging: Load::default(),
             window: settings.demand.prefetch,
+            window_bytes: settings.demand.prefetch_bytes,
             running: 0,
             spare_lease: None,
             has_source_ended: false,
@@ -173,6 +176,9 @@ impl<'a, R: Receipt> Dispatcher<'a, R> {
             return;
         };
         self.window = self.settings.demand.prefetch.min(received.receipt.window());
+        if received.limit.exists {
+            self.window_bytes = usize::MAX;
+        }
         let arrival = admission::admit(self.settings, received);
         self.queue.push(arrival);
     }
@@ -271,7 +277,7 @@ impl<'a, R: Receipt> Dispatcher<'a, R> {
     /// Whether the prefetch has room for a message, beside the queue and `other`.
     fn has_room_beside(&self, other: Load) -> bool {
         self.queue.len() + other.messages < self.window
-            && self.queue.bytes() + other.bytes < self.settings.demand.prefetch_bytes
+            && self.queue.bytes() + other.bytes < self.window_bytes
     }
 
     /// Whether no attempt is in progress, and no further one will begin.

@@ -185,6 +185,7 @@ impl RabbitSource {
             }));
         }
         DeliveryLimit {
+            exists: true,
             back_of_queue,
             is_reached,
         }

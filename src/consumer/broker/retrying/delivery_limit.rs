@@ -8,9 +8,12 @@ use futures_util::future::BoxFuture;
 use crate::consumer::BoxError;
 
 /// How close a message is to its queue's delivery limit. The default value means that the queue has
-/// no limit, or that the message is far from it.
+/// no limit.
 #[derive(Debug, Default)]
 pub(crate) struct DeliveryLimit {
+    /// Whether the queue has a limit. The consumer must then take every message that the broker has
+    /// sent, because one that waits in the client's buffer reaches the limit unseen.
+    pub(crate) exists: bool,
     /// Set if the limit is near. If the message has to wait, it is then copied to the back of its
     /// queue, which resets its count.
     pub(crate) back_of_queue: Option<Box<dyn BackOfQueue>>,

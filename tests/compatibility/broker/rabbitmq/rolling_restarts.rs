@@ -3,7 +3,7 @@
 
 use std::collections::BTreeSet;
 
-use lapin::options::BasicGetOptions;
+use lapin::options::{BasicGetOptions, BasicRejectOptions};
 use tokio::task::JoinHandle;
 
 use super::*;
@@ -128,6 +128,52 @@ async fn replicas_that_hang_and_are_killed_in_turn_lose_no_message() {
     });
     let run = consumer(&database.pool).run(broker.source().await, all_found, work);
     run.await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_message_at_the_limit_is_dead_lettered_while_large_ones_fill_the_prefetch() {
+    const PREFETCH_BYTES: usize = 100_000;
+
+    let (broker, database) = (start().await, prepared().await);
+    let take = async || {
+        let get = async || {
+            let queue = broker.queue(QUEUE).into();
+            let taken = broker.channel.basic_get(queue, BasicGetOptions::default());
+            taken.await.unwrap()
+        };
+        eventually("a message", get).await.delivery
+    };
+    let requeue = BasicRejectOptions { requeue: true };
+    broker.publish(&[message("returned", "sound")]).await;
+    for _ in 0..RETURNS_AT_LIMIT {
+        take().await.reject(requeue).await.unwrap();
+    }
+    let returned = take().await;
+
+    // The small message opens the broker's window, and one large message does not close it.
+    let large = message("large", &"x".repeat(PREFETCH_BYTES));
+    broker.publish(&[message("small", "sound"), large]).await;
+    let consumer = consumer(&database.pool)
+        .with_prefetch(10)
+        .with_prefetch_bytes(PREFETCH_BYTES)
+        .with_timeout(10 * PATIENCE);
+    let (health, go_on) = (consumer.health(), CancellationToken::new());
+    let script = async {
+        let is_full = async || (health.waiting().messages == 2).then_some(());
+        eventually("a full prefetch", is_full).await;
+        returned.reject(requeue).await.unwrap();
+        let is_stored = async || (count_dead_letters(&broker).await > 0).then_some(());
+        eventually("a dead letter", is_stored).await;
+        go_on.cancel();
+        worked(&database, 2).await;
+    };
+    let handler = async |transaction, delivery| {
+        go_on.cancelled().await;
+        work(transaction, delivery).await
+    };
+    let source = broker.source().await;
+    consumer.run(source, script, handler).await.unwrap();
+    assert_eq!(take_dead_letter_ids(&broker).await, ["returned"]);
 }
 
 #[tokio::test(flavor = "multi_thread")]
