@@ -179,21 +179,17 @@ impl Consumer {
     /// limit applies in addition to [`Consumer::with_prefetch`]. The default is 64 MiB.
     ///
     /// The process needs more than that, because a running transaction has a copy of its payloads,
-    /// and the source has buffers. On Kafka, those take up to 32 MiB, plus librdkafka's
-    /// `queued.max.messages.kbytes` (64 MiB) and `fetch.max.bytes` (50 MiB) for each broker. With
-    /// records of 500 kB and a stalled handler, we measured 316 MB, or 149 MB with a limit of 4
-    /// MiB. Headers and keys do not count towards the limit.
+    /// and the source has buffers. On Kafka, those take up to 24 MiB, plus one fetch for each
+    /// broker. A fetch has up to 1 MiB for each partition, and 50 MiB in all. Headers and keys do
+    /// not count towards the limit.
     ///
     /// This limit hardly helps with a compressed Kafka backlog, because librdkafka limits a fetch
-    /// by its compressed size, and unpacks all of it. With records of 10 kB in 48 partitions, which
-    /// zstd had compressed to a fifteenth, and a slow handler, a debug build peaked at 576 to 703
-    /// MiB, against 209 MiB without compression. Setting `queued.max.messages.kbytes` to 4096
-    /// lowered the peak to 126 MiB, but librdkafka then serves only a few partitions at a time:
-    /// halfway through an uncompressed backlog, 20 of the 48 had not delivered a record.
+    /// by its compressed size, and unpacks all of it. Setting `queued.max.messages.kbytes` to 4096
+    /// limits a fetch to that size too, but librdkafka then serves only a few partitions at a time.
     ///
-    /// RabbitMQ's client can hold a whole prefetch of messages if their size rises suddenly. With
-    /// very mixed sizes, a low limit also causes reconnections: we saw 53 in 39 seconds at 4 MiB,
-    /// and one with the default.
+    /// RabbitMQ has no prefetch in bytes, so the consumer can hold a whole prefetch of messages if
+    /// their size rises suddenly. With very mixed sizes, a low limit also causes reconnections: we
+    /// saw 53 in 39 seconds at 4 MiB, and one with the default.
     pub fn with_prefetch_bytes(mut self, bytes: usize) -> Self {
         self.settings.demand.prefetch_bytes = bytes.max(1);
         self

@@ -16,8 +16,8 @@ use super::{
 };
 use crate::consumer::broker::delivery::RawDelivery;
 
-/// The size of the buffer. librdkafka buffers up to 64 MiB more.
-const CAPACITY_BYTES: usize = 16 * 1024 * 1024;
+/// The size of the buffer. librdkafka has a queue of its own: see `settings.rs`.
+const CAPACITY_BYTES: usize = 4 * 1024 * 1024;
 
 /// A record counts as at least this large, so that the buffer holds at most a thousand.
 const MIN_RECORD_BYTES: usize = CAPACITY_BYTES / 1_000;
@@ -77,10 +77,12 @@ impl Writer {
 
     /// Passes the records on to the reader, and waits at most `max_wait` for room.
     pub(super) fn flush(&mut self, max_wait: Duration) {
-        let start = Instant::now();
+        let mut waited = Duration::ZERO;
         self.send_what_fits();
-        while self.has_overflow() && start.elapsed() < max_wait && !self.is_closed() {
+        while self.has_overflow() && waited < max_wait && !self.is_closed() {
+            let start = Instant::now();
             thread::sleep(RETRY_INTERVAL);
+            waited += start.elapsed();
             self.send_what_fits();
         }
     }

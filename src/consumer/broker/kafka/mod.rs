@@ -106,8 +106,8 @@ impl KafkaSource {
     ///
     /// `settings` are pairs of a librdkafka setting's name and its value. `bootstrap.servers` and
     /// `group.id` are required. Unlike in librdkafka, `auto.offset.reset` is `earliest` by default,
-    /// and `check.crcs` is `true`. Do not take the settings from `ClientConfig::config_map`,
-    /// because that method hides the values of passwords. The source overrides
+    /// `check.crcs` is `true`, and the queue of fetched records is shorter. Do not take the
+    /// settings from `ClientConfig::config_map`, which hides passwords. The source overrides
     /// `enable.auto.commit`, `enable.auto.offset.store` and `statistics.interval.ms`. A dead letter
     /// always waits for all in-sync replicas, whatever `acks` says. Its producer also ignores
     /// the settings for transactions, idempotence, buffering and delivery reports.

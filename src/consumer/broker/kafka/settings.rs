@@ -23,6 +23,13 @@ const IGNORED_FOR_DEAD_LETTERS: [&str; 8] = [
     "queue.buffering.max.messages",
 ];
 
+/// librdkafka fetches again only once its queue is below 4 MiB, instead of 64. It would then also
+/// limit a fetch to that size, and serve only a few partitions at a time, so a fetch keeps its 50.
+const QUEUE_LIMITS: [(&str, &str); 2] = [
+    ("queued.max.messages.kbytes", "4096"),
+    ("fetch.max.bytes", "52428800"),
+];
+
 /// The user's settings for librdkafka, on top of our defaults.
 #[derive(Clone)]
 pub(super) struct Settings(ClientConfig);
@@ -38,7 +45,7 @@ impl Settings {
         config.set("fetch.wait.max.ms", "500");
         // By default, librdkafka buffers 100,000 messages and then stops fetching for a second.
         config.set("queued.min.messages", "10000");
-        config.set("fetch.queue.backoff.ms", "50");
+        config.set("fetch.queue.backoff.ms", "10");
         for (key, value) in settings {
             let key: String = key.into();
             // librdkafka takes both names for one setting, and would get them in a random order.
@@ -105,6 +112,17 @@ impl Settings {
         config.set("enable.auto.offset.store", "false");
         let interval_ms = SAMPLE_INTERVAL.as_millis().to_string();
         config.set("statistics.interval.ms", interval_ms);
+        // librdkafka derives these sizes from each other, so a user who sets one decides them all.
+        let sizes = [
+            "queued.max.messages.kbytes",
+            "fetch.max.bytes",
+            "message.max.bytes",
+        ];
+        if sizes.iter().all(|name| config.get(name).is_none()) {
+            for (name, value) in QUEUE_LIMITS {
+                config.set(name, value);
+            }
+        }
         // `Group::log` needs librdkafka's warnings, even if the application filters them out.
         if (config.log_level as i32) < RDKafkaLogLevel::Warning as i32 {
             config.set_log_level(RDKafkaLogLevel::Warning);
@@ -149,6 +167,17 @@ fn override_all(config: &mut ClientConfig, names: [&str; 2], value: &str) {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_size_that_the_user_sets_does_not_conflict_with_the_default_limits_of_the_queue() {
+        for size in [
+            ("message.max.bytes", "100000000"),
+            ("queued.max.messages.kbytes", "1024"),
+        ] {
+            let config = Settings::new([size]).for_member();
+            assert_eq!(config.get("fetch.max.bytes"), None, "{size:?}");
+        }
+    }
 
     #[test]
     fn no_setting_keeps_a_dead_letter_from_waiting_for_all_replicas() {
