@@ -89,9 +89,14 @@ impl Predecessor {
     fn find(other: &OtherTable, census: &Census, remembered: &Remembered) -> Option<Self> {
         let table = &other.table;
         let own_policy = table.stored_policy();
+        let owner_of = |day: &PartitionRow| {
+            let records = census.inboxes.iter().flat_map(|(_, record)| record);
+            let mut ids = records.map(|record| record.stored.id);
+            ids.find(|id| remembered.lists(*id, &day.name))
+        };
         for (inbox, record) in &census.inboxes {
             let id = record.as_ref().map(|record| record.stored.id);
-            let is_of_inbox = |day: &PartitionRow| match remembered.owner_of(&day.name) {
+            let is_of_inbox = |day: &PartitionRow| match owner_of(day) {
                 Some(owner) => Some(owner) == id,
                 None => is_named_after(&day.name, inbox),
             };
@@ -121,7 +126,7 @@ impl Predecessor {
         let record = dropped.map(|record| record.stored.id);
         let is_in_table = |id| {
             let mut names = table.attached().map(|partition| &partition.name);
-            names.any(|name| remembered.owner_of(name) == Some(id))
+            names.any(|name| remembered.lists(id, name))
         };
         Some(Self {
             stored,

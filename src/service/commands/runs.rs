@@ -37,13 +37,13 @@ impl fmt::Display for RunReport {
             write!(f, "has not finished.")?;
         } else if run.steps.is_empty() {
             write!(f, "has finished without any steps.")?;
+            if let Some(pause) = &self.pause {
+                write!(f, " {}", pause::notice(pause.until))?;
+            }
         } else {
             write!(f, "has finished, with {}.", run.outcome_text())?;
         }
-        match &self.pause {
-            Some(pause) => write!(f, "\n{}", pause::notice(pause.until)),
-            None => Ok(()),
-        }
+        Ok(())
     }
 }
 

@@ -41,13 +41,11 @@ impl Remembered {
         self.records.iter().flat_map(Record::names)
     }
 
-    /// The id of the inbox whose record lists this partition.
-    pub(crate) fn owner_of(&self, partition: &QualifiedName) -> Option<Uuid> {
-        let lists_it = |id: &Uuid| {
-            let mut rows = self.partitions.get(id).into_iter().flatten();
-            rows.any(|row| row.name == *partition)
-        };
-        self.records.iter().map(|it| it.stored.id).find(lists_it)
+    /// Whether the record of an inbox lists this partition. That of a dropped inbox can list a name
+    /// that another inbox uses now.
+    pub(crate) fn lists(&self, inbox: Uuid, partition: &QualifiedName) -> bool {
+        let mut rows = self.partitions.get(&inbox).into_iter().flatten();
+        rows.any(|row| row.name == *partition)
     }
 
     pub(super) fn newest_partition(&self, inbox: Uuid) -> Option<&PartitionRow> {

@@ -46,7 +46,7 @@ pub(crate) async fn test_and_record(
 /// bypassed, so that it searches all partitions until a run has repaired it.
 async fn record_failure(session: &mut Session, inbox: &Inbox) -> Result<()> {
     let mut store = Store::open(session).await?;
-    store.convert_rows().await?;
+    store.convert_rows().await;
     let history = store.marks(inbox).await?;
     let is_paused = store.pause().await?.is_some();
     let mark =

@@ -237,9 +237,7 @@ impl Run {
             return Ok(());
         }
         let mut store = Store::open(&mut self.session).await?;
-        if let Some(error) = error_unless_unreachable(store.convert_rows().await)? {
-            tracing::warn!(%error, "could not convert the rows of the schema inboxd");
-        }
+        store.convert_rows().await;
         if let Some(last_run) = store.last_finished_run().await? {
             self.steps_of_last_run = last_run.steps;
         }

@@ -41,7 +41,7 @@ async fn a_request_for_text_gets_what_the_command_prints() {
     scenario.app.execute(failure).await;
     assert_eq!(
         text(service.request("GET", "/v1/runs/1")).await,
-        format!("Maintenance run 1 failed: no disk\n{notice}")
+        "Maintenance run 1 failed: no disk"
     );
 }
 

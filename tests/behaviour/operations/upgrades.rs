@@ -65,7 +65,7 @@ async fn an_inbox_that_is_too_old_is_left_alone_until_the_remedy_is_followed() {
         scenario.live_days(1).await;
         let downgrade = r#"update pg_description
             set description = replace(description, '"version":3', '"version":2')
-            where description like 'Managed by inboxd%'"#;
+            where description like 'Managed by inboxd%' and classoid <> 'pg_namespace'::regclass"#;
         scenario.admin.execute(downgrade).await;
         scenario.skip_days(3);
 

@@ -62,7 +62,7 @@ pub(super) fn check(
                 offset = mark.position,
                 "the log of {partition} was cut or replaced, as by an unclean leader election or \
                  a topic that was created again. The consumer continues from the offset shown in \
-                 this log line, and skips the records that it has already processed"
+                 this log line, and skips the records that the inbox still remembers"
             );
         }
         // An idle partition keeps its time, and so needs no commits.

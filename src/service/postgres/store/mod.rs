@@ -142,8 +142,12 @@ impl<'a> Store<'a> {
 
     /// Converts the rows of an earlier version. Unlike [`Self::upgrade`], this is allowed during a
     /// pause, and to every role that may write them.
-    pub(crate) async fn convert_rows(&mut self) -> Result<()> {
-        self.write(schema::conversion_sql(self.version)).await
+    ///
+    /// A failure is only logged. At worst, a backoff then begins again.
+    pub(crate) async fn convert_rows(&mut self) {
+        if let Err(error) = self.write(schema::conversion_sql(self.version)).await {
+            tracing::warn!(%error, "could not convert the rows of the schema inboxd");
+        }
     }
 
     /// Returns events, newest first. A filter by inbox also keeps the database-wide events.

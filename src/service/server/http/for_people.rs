@@ -14,7 +14,7 @@ use super::{error::ApiError, result_text::ResultText, views};
 pub(super) async fn negotiate(request: Request, next: Next) -> Response {
     let accept = request.headers().get(header::ACCEPT);
     let accept = accept.and_then(|value| value.to_str().ok());
-    let wants_text = accept == Some("text/plain");
+    let wants_text = accept.and_then(|types| types.split(';').next()) == Some("text/plain");
     let wants_page = accept.is_some_and(|types| types.starts_with("text/html"));
     let path = request.uri().path().to_owned();
 
