@@ -54,7 +54,7 @@ async fn all_interfaces_list_the_same_partitions() {
             assert_eq!(listed[index][field], served[index][field]);
         }
     }
-    assert_contains(&table, "kB  2027-03-10 12:0");
+    assert_contains(&table, "kB  2027-03-10 12:10");
     let misspelt = scenario.inboxd(&["partitions", "--inbox=inbx"]).run().await;
     misspelt.fails(1, "public.inbx is not an inbox");
 }
