@@ -130,7 +130,8 @@ pub(super) fn expiry(
         Some(before) => {
             // If the clock has gone back, the gap is negative and counts as zero.
             let gap = (now - before.last_seen).to_std().unwrap_or_default();
-            let longest_gap = rules.delay / 2;
+            // Rounded up, so that even the shortest delay passes.
+            let longest_gap = rules.delay - rules.delay / 2;
             let counted = gap.min(longest_gap);
             before.lasted.saturating_add(counted)
         }

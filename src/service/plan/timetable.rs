@@ -28,6 +28,9 @@ const LONG_STEP: u32 = 4;
 /// The shorter step near a long gap between two runs, which does not count in full.
 const SHORT_STEP: u32 = 48;
 
+/// A removal delay passes in far fewer steps, unless runs do not count it.
+const MAX_STEPS: u32 = 1_000;
+
 /// The future runs of one inbox.
 pub(crate) struct Timetable<'a> {
     inbox: &'a Inbox,
@@ -113,7 +116,7 @@ impl<'a> Timetable<'a> {
         } else if !self.runs_now() {
             run.now = self.any_run_from(run.now);
         }
-        loop {
+        for _ in 0..MAX_STEPS {
             let now = run.now;
             let due = removal_at(&partition, rules, now)?;
             if due <= now {
@@ -130,6 +133,7 @@ impl<'a> Timetable<'a> {
                 run.now = run_after(SHORT_STEP);
             }
         }
+        None
     }
 
     /// Whether an urgent step makes the service start a run at once.
