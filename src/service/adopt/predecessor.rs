@@ -3,6 +3,7 @@
 
 use std::time::Duration;
 
+use chrono::{DateTime, Utc};
 use uuid::Uuid;
 
 use super::{AdoptionRequest, again::policy_flags, report::Finding, switch::rename_table_sql};
@@ -10,8 +11,8 @@ use crate::service::{
     error::Result,
     format,
     inbox::{
-        Day, Identifier, Inbox, ObjectNames, Parent, PartitionRow, Policy, QualifiedName, Relation,
-        SavedRows, StoredPolicy,
+        Bound, Day, Identifier, Inbox, ObjectNames, Parent, PartitionRow, Policy, QualifiedName,
+        Relation, SavedRows, StoredPolicy,
     },
     inspect::{Census, OtherTable, Remembered, census},
     postgres::{
@@ -44,7 +45,8 @@ pub(super) struct Predecessor {
     record: Option<Uuid>,
     /// Its table, if that still exists and stops being an inbox.
     replaced: Option<Parent>,
-    /// Whether its partitions are gone. After a restore without comments, the table has them.
+    /// Whether it was dropped with partitions that still mattered. After a restore without
+    /// comments, the table has all of them.
     is_dropped: bool,
 }
 
@@ -62,7 +64,7 @@ impl Standing {
                 ..Self::default()
             });
         };
-        let predecessor = Predecessor::find(other, &census, &remembered);
+        let predecessor = Predecessor::find(other, &census, &remembered, now);
         // A replaced inbox hands its functions over, unless it still has a present day.
         let replaced = predecessor.as_ref().and_then(|it| it.replaced.as_ref());
         let is_done_with_them = |owner: &Parent| {
@@ -86,13 +88,22 @@ impl Predecessor {
     /// The predecessor of a table is the inbox whose present days it has taken. Otherwise it is a
     /// dropped inbox whose name or policy it has, or the inbox of which it is a copy, whichever has
     /// the longer retention.
-    fn find(other: &OtherTable, census: &Census, remembered: &Remembered) -> Option<Self> {
+    fn find(
+        other: &OtherTable,
+        census: &Census,
+        remembered: &Remembered,
+        now: DateTime<Utc>,
+    ) -> Option<Self> {
         let table = &other.table;
         let own_policy = table.stored_policy();
         let owner_of = |day: &PartitionRow| {
             let records = census.inboxes.iter().flat_map(|(_, record)| record);
             let mut ids = records.map(|record| record.stored.id);
-            ids.find(|id| remembered.lists(*id, &day.name))
+            ids.find(|id| {
+                remembered
+                    .partitions_of(*id)
+                    .any(|row| row.name == day.name)
+            })
         };
         for (inbox, record) in &census.inboxes {
             let id = record.as_ref().map(|record| record.stored.id);
@@ -124,15 +135,15 @@ impl Predecessor {
             .chain(dropped.map(|it| it.stored.inherited()));
         let stored = candidates.max_by_key(|it| it.policy.retention.unwrap_or(Duration::MAX))?;
         let record = dropped.map(|record| record.stored.id);
-        let is_in_table = |id| {
-            let mut names = table.attached().map(|partition| &partition.name);
-            names.any(|name| remembered.lists(id, name))
+        let is_lost = |row: &PartitionRow| {
+            let is_in_use = row.range.from <= Bound::At(now) && row.expiry.is_none();
+            is_in_use && table.attached().all(|partition| partition.name != row.name)
         };
         Some(Self {
             stored,
             record,
             replaced: None,
-            is_dropped: record.is_some_and(|id| !is_in_table(id)),
+            is_dropped: record.is_some_and(|id| remembered.partitions_of(id).any(is_lost)),
         })
     }
 
@@ -240,8 +251,8 @@ impl Predecessor {
         consequences
     }
 
-    /// The statements with which `inbox` takes the predecessor's place. As after `init`, it
-    /// continues the predecessor's record, so that a run reports the end of its gap.
+    /// The statements with which `inbox` takes the predecessor's place. It continues the
+    /// predecessor's record, so that a run reports the end of its gap.
     pub(super) fn retire_sql(&self, inbox: &Inbox) -> Vec<Sql> {
         let mut statements = Vec::new();
         if let Some(replaced) = &self.replaced {

@@ -3,7 +3,8 @@
 //!
 //! A gap begins at the last time that its inbox was seen to refuse all duplicates. It ends
 //! with the first run that finds no cause any more. Only its end is an event in the history.
-//! The gap of a failed test insert is an exception, which `run/failed_tests.rs` begins and ends.
+//! Two kinds are not found here: `run/failed_tests.rs` begins and ends the gap of a failed test
+//! insert, and an adoption begins that of a dropped inbox.
 
 use std::collections::HashMap;
 

@@ -41,18 +41,14 @@ impl Remembered {
         self.records.iter().flat_map(Record::names)
     }
 
-    /// Whether the record of an inbox lists this partition. That of a dropped inbox can list a name
-    /// that another inbox uses now.
-    pub(crate) fn lists(&self, inbox: Uuid, partition: &QualifiedName) -> bool {
-        let mut rows = self.partitions.get(&inbox).into_iter().flatten();
-        rows.any(|row| row.name == *partition)
+    /// The recorded partitions of an inbox. Those of a dropped inbox can have names that another
+    /// inbox uses now.
+    pub(crate) fn partitions_of(&self, inbox: Uuid) -> impl Iterator<Item = &PartitionRow> {
+        self.partitions.get(&inbox).into_iter().flatten()
     }
 
     pub(super) fn newest_partition(&self, inbox: Uuid) -> Option<&PartitionRow> {
-        self.partitions
-            .get(&inbox)?
-            .iter()
-            .max_by_key(|it| it.range)
+        self.partitions_of(inbox).max_by_key(|it| it.range)
     }
 
     /// The recorded partitions from `today` on, and those that are known as taken, by their names.

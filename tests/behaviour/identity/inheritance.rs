@@ -1,7 +1,7 @@
 //! An adopted table inherits the policy of the dropped inbox whose name it has.
 
 use super::*;
-use crate::{adopt::TABLE, support::scenario::insert};
+use crate::{adopt::TABLE, health::damaged_indexes::after_first_repair, support::scenario::insert};
 
 /// An ordinary table with a row, in place of an inbox with this mode. Returns the former policy.
 async fn recreated(mode: &str) -> (Scenario, Value) {
@@ -64,6 +64,41 @@ async fn an_adoption_reports_that_the_messages_of_a_dropped_inbox_are_gone() {
     assert!(gap.contains("between 2027-03-01 12:"), "{gap}");
     assert!(gap.contains("the former inbox was dropped"), "{gap}");
     assert_eq!(scenario.problems().await, [""; 0]);
+}
+
+#[tokio::test]
+#[ignore = "slow"]
+async fn an_inbox_without_comments_is_adopted_with_a_gap_only_if_it_has_lost_unexpired_messages() {
+    for (lost_day, has_gap) in [("03_01", false), ("03_02", true), ("03_04", false)] {
+        let scenario = with_expired_day(GUARDED).await;
+        let strip = "delete from pg_description
+            where description like '%Managed by inboxd%' and classoid = 'pg_class'::regclass";
+        scenario.admin.execute(strip).await;
+        let loss = format!("drop table inboxd_partitions.inbox_2027_{lost_day}");
+        scenario.app.execute(&loss).await;
+
+        adopt(&scenario, "inbox").await;
+        let gaps = format!("{:?}", scenario.events("exposure").await);
+        let is_reported = gaps.contains("the former inbox was dropped");
+        assert_eq!(is_reported, has_gap, "{lost_day}: {gaps}");
+    }
+}
+
+#[tokio::test]
+#[ignore = "slow"]
+async fn the_failed_test_of_a_dropped_inbox_neither_hides_the_drop_nor_blames_the_new_table() {
+    let scenario = after_first_repair(&[]).await;
+    let recreate = format!("drop table inbox; {TABLE}");
+    scenario.app.execute(&recreate).await;
+    // A superuser sends no test insert, which would end the old gap.
+    let adopt = ["adopt", "--yes", "--watch=0s", "--inbox=inbox"];
+    let output = scenario.inboxd_as("postgres", &adopt).run().await;
+    assert!(!output.stdout.contains("not recognised"), "{output:?}");
+
+    let gaps = format!("{:?}", scenario.events("exposure").await);
+    for cause in ["accepted as new", "the former inbox was dropped"] {
+        assert!(gaps.contains(cause), "{gaps}");
+    }
 }
 
 #[tokio::test]

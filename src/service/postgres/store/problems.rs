@@ -68,8 +68,8 @@ pub(crate) fn gap_key(inbox: &Inbox) -> String {
     format!("{GAP_KEY_PREFIX}{}", inbox.stored.id)
 }
 
-/// Returns the query for the open problems, without the rows of `marks.rs`. Until version 2 of the
-/// schema has been converted, only its title shows the gap of a failed test.
+/// Returns the query for the open problems, without the rows of `marks.rs`. Version 2 of the schema
+/// has no such rows, so there only the title shows the gap of a failed test.
 pub(super) fn select_sql() -> Sql {
     sql!(
         "select problem.key, problem.inbox, problem.title, problem.since,
@@ -93,13 +93,15 @@ pub(crate) fn begin_sql(problems: &[OpenProblem], event: Option<&Event>) -> Sql 
     with_event_sql(insert, event)
 }
 
-/// Opens a gap from the last time that the record `id` has shown none, unless one is open.
+/// Opens a gap for a dropped inbox, from the last time that its record `id` has shown none. An open
+/// gap gets the further cause. The rows of `marks.rs` go, because they describe the dropped table.
 pub(crate) fn begin_gap_sql(id: Uuid, cause: &str) -> Sql {
     sql!(
-        "insert into inboxd.problems (key, title, since)
+        "delete from inboxd.problems where key ^@ ({GAP_KEY_PREFIX} || {id} || '/');
+         insert into inboxd.problems as gap (key, title, since)
          select {GAP_KEY_PREFIX} || id, {cause}, coalesce(exact_at, {UNKNOWN_TIME})
          from inboxd.inboxes where id = {id}
-         on conflict do nothing",
+         on conflict (key) do update set title = gap.title || '; ' || excluded.title",
         id,
         cause,
         GAP_KEY_PREFIX,
