@@ -301,7 +301,7 @@ async fn pause(context: &Context, length: Duration, arguments: &Arguments) -> Re
 async fn resume(context: &Context) -> Result<Output> {
     let was_paused = pause::resume(context).await?;
     let text = if was_paused {
-        pause::RESUMED
+        pause::HAS_RESUMED
     } else {
         "Maintenance was not paused."
     };

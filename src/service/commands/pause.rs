@@ -31,7 +31,7 @@ pub(crate) const RESUME: Description = Description {
     effect: "inboxd then takes the steps that the pause has held back, including removals.",
 };
 
-pub(crate) const RESUMED: &str = "Maintenance has resumed.";
+pub(crate) const HAS_RESUMED: &str = "Maintenance has resumed.";
 
 const MAX_PAUSE: TimeDelta = TimeDelta::days(366);
 

@@ -124,7 +124,7 @@ impl Policy {
         }
     }
 
-    /// The list of all settings, from which every text and every command gets them.
+    /// The list of all settings, from which the tables and the printed commands get them.
     pub(crate) fn settings(&self) -> [Setting; 7] {
         let duration = |name, value: Option<Duration>| Setting {
             name,

@@ -112,14 +112,18 @@ fn combine<'a>(entries: impl IntoIterator<Item = &'a Settings>, inbox: &Qualifie
 
 /// Leaves out the settings that would make an inbox keep less than it does with these values.
 fn not_below(settings: Settings, floor: &Safeguards) -> Settings {
-    let lost = floor.beyond(&settings.apply_to(&Policy::default()));
+    // With every field named, the compiler asks for a new safeguard here.
+    let Safeguards {
+        retention,
+        removal_delay,
+        on_expiry,
+        keep_while,
+    } = floor.beyond(&settings.apply_to(&Policy::default()));
     Settings {
-        retention: settings.retention.filter(|_| lost.retention.is_none()),
-        removal_delay: settings
-            .removal_delay
-            .filter(|_| lost.removal_delay.is_none()),
-        on_expiry: settings.on_expiry.filter(|_| lost.on_expiry.is_none()),
-        keep_while: settings.keep_while.filter(|_| lost.keep_while.is_none()),
+        retention: settings.retention.filter(|_| retention.is_none()),
+        removal_delay: settings.removal_delay.filter(|_| removal_delay.is_none()),
+        on_expiry: settings.on_expiry.filter(|_| on_expiry.is_none()),
+        keep_while: settings.keep_while.filter(|_| keep_while.is_none()),
         ..settings
     }
 }

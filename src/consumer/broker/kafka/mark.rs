@@ -15,8 +15,8 @@ const FORMAT_1: &str = "inboxd:1";
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(super) struct Mark {
     pub(super) time_ms: i64,
-    /// The first offset at or after a fixed while before `time_ms`. A log that was only cut still
-    /// has the same, which tells it from another log.
+    /// The first offset at or after a fixed while before `time_ms`. If the log still has the
+    /// same, it was only cut. Otherwise it may be another log.
     pub(super) anchor: i64,
     pub(super) offset: i64,
     /// The group's position when the log last agreed with the mark. A later position may belong to

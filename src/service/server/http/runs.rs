@@ -187,7 +187,7 @@ pub(super) async fn resume(
     if !was_paused {
         return Err(ApiError::not_found("Maintenance is not paused"));
     }
-    Ok(no_content(pause::RESUMED))
+    Ok(no_content(pause::HAS_RESUMED))
 }
 
 /// One page of history events.
