@@ -103,7 +103,9 @@ async fn consume(url: String, pooler: PgConnectOptions, handled: Arc<AtomicU32>)
         .without_prepared_statements();
 
     let source = RabbitSource::new(url, QUEUE, DEAD_LETTERS);
+    // The consumer starts before the adoption, so nothing can check its name yet.
     Consumer::new("billing", inbox, pool, IdSource::property())
+        .as_only_consumer()
         .run(source, pending::<()>(), handler)
         .await
         .unwrap();
