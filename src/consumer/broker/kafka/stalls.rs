@@ -29,7 +29,8 @@ pub(super) struct Sample {
 /// 1. The brokers do not answer.
 /// 2. A partition does not move, and has no leader that could name its end.
 /// 3. A partition does not move, although its position differs from its end. Only the time in
-///    which the consumer has room counts, and the limit is longer by the duration of a fetch.
+///    which the consumer has room counts, and the limit is longer by two fetches. The lookup of
+///    a new partition's offset can wait behind one, and the next is sent before its answer.
 pub(super) struct Stalls {
     /// How long a broker may hold back its response to a fetch.
     fetch_wait: Duration,
@@ -81,7 +82,7 @@ impl Stalls {
             let Standstill { position, duration } = *standstill;
             match ends.get(partition)? {
                 Err(error) if duration >= PATIENCE => Some(no_leader(partition, error)),
-                Ok(end) if duration >= PATIENCE + self.fetch_wait => {
+                Ok(end) if duration >= PATIENCE + 2 * self.fetch_wait => {
                     Some(not_fetched(partition, position, *end))
                 }
                 Ok(_) | Err(_) => None,
@@ -122,7 +123,7 @@ mod tests {
 
     use super::*;
 
-    /// A member with one partition, whose fetches can take five seconds.
+    /// A member with one partition, two of whose fetches can take five seconds.
     struct Member {
         stalls: Stalls,
         position: i64,
@@ -133,7 +134,7 @@ mod tests {
     impl Member {
         fn at(position: i64, end: i64) -> Self {
             let mut member = Self {
-                stalls: Stalls::new(Duration::from_secs(5)),
+                stalls: Stalls::new(Duration::from_millis(2_500)),
                 position,
                 end: Ok(Ok(end)),
                 has_room: true,
