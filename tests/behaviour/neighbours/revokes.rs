@@ -181,7 +181,9 @@ async fn may_use(scenario: &Scenario, role: &str, schema: &str) -> bool {
 #[tokio::test]
 async fn a_schema_with_an_object_of_the_application_is_not_closed() {
     let scenario = Scenario::empty().await;
-    scenario.admin.execute("create role analyst").await;
+    // Only the owner of `public` can close it. On PostgreSQL 14 that is not the database's owner.
+    let roles = "create role analyst; alter schema public owner to app";
+    scenario.admin.execute(roles).await;
     scenario.app.execute("create schema billing").await;
     let init = [
         "init",
