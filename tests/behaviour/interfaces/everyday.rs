@@ -211,6 +211,9 @@ async fn a_service_whose_restart_would_shorten_the_retention_warns_after_five_mi
         service
     };
     let (old, new) = (serve("30d").await, serve("45d").await);
+    // A single step could fall between an observation's readings of the server's clock and the
+    // host's, which would then differ by more than the tolerance.
+    scenario.server.clock.step(TimeDelta::minutes(1));
     for service in [&old, &new] {
         assert_eq!(
             fresh_status(&scenario, service).await["problems"],
@@ -219,7 +222,7 @@ async fn a_service_whose_restart_would_shorten_the_retention_warns_after_five_mi
     }
     assert_eq!(scenario.events("problem_began").await, [""; 0]);
 
-    scenario.server.clock.step(TimeDelta::minutes(5));
+    scenario.server.clock.step(TimeDelta::minutes(4));
     let problem = old.wait_for_status("warning").await["problems"][0].take();
     assert_eq!(problem["kind"], "policy_mismatch");
     assert_contains(&problem["detail"].to_string(), "from 45 days to 30 days");
