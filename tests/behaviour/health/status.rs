@@ -4,8 +4,9 @@
 use std::time::Duration;
 
 use chrono::TimeDelta;
-use serde_json::Value;
+use serde_json::{Value, json};
 
+use crate::support::gate::Gate;
 use crate::support::scenario::Scenario;
 use crate::support::{Database, Server, Service, database, eventually, inboxd};
 
@@ -326,6 +327,33 @@ async fn a_past_partition_that_vanished_is_failing_until_it_is_acknowledged() {
         .await
         .success();
     views.agree("healthy", None).await;
+}
+
+#[tokio::test]
+async fn clocks_that_jump_together_while_they_are_compared_still_agree() {
+    for reading in ["before_jump", "real_clock()"] {
+        let scenario = Scenario::inbox().await;
+        scenario.server.clock.step(TimeDelta::minutes(10));
+        let gate = Gate::new(&scenario).await;
+        let stop_at_reading = format!(
+            "alter function pg_catalog.clock_timestamp rename to real_clock;
+             create function pg_catalog.clock_timestamp() returns timestamptz language plpgsql as $$
+             declare
+                 before_jump timestamptz := real_clock();
+             begin
+                 perform public.gate() where current_query() ~ 'as lacks_standby';
+                 return {reading};
+             end $$"
+        );
+        scenario.admin.execute(&stop_at_reading).await;
+
+        let status = gate.stop(scenario.inboxd(&["status", "--json"])).await;
+        // A step forward could end the query's timeout.
+        scenario.server.clock.step(TimeDelta::minutes(-10));
+        gate.open().await;
+        let status = status.await.unwrap().json();
+        assert_eq!(status["problems"], json!([]), "{reading}");
+    }
 }
 
 #[tokio::test]

@@ -211,8 +211,6 @@ async fn a_service_whose_restart_would_shorten_the_retention_warns_after_five_mi
         service
     };
     let (old, new) = (serve("30d").await, serve("45d").await);
-    // A single step could fall between an observation's readings of the server's clock and the
-    // host's, which would then differ by more than the tolerance.
     scenario.server.clock.step(TimeDelta::minutes(1));
     for service in [&old, &new] {
         assert_eq!(

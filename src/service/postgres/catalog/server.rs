@@ -1,5 +1,7 @@
 //! Reads the state of the server: its clock, whether it accepts writes, its settings and roles.
 
+use std::cmp::min_by_key;
+
 use chrono::{DateTime, Utc};
 use serde::Deserialize;
 
@@ -13,7 +15,7 @@ use crate::service::{
 #[derive(Debug, Default, Deserialize)]
 pub(crate) struct ServerState {
     pub(crate) now: DateTime<Utc>,
-    /// The time on inboxd's own host when the query returned, to compare with the database's clock.
+    /// The time on inboxd's own host during the query, to compare with the database's clock.
     #[serde(skip)]
     pub(crate) host_time: DateTime<Utc>,
     pub(crate) started_at: DateTime<Utc>,
@@ -71,8 +73,10 @@ pub(crate) async fn server_state(session: &mut Session) -> Result<ServerState> {
            current_setting('max_locks_per_transaction')::int as locks_per_connection,
            current_setting('max_connections')::int as connections"
     );
+    let sent_at = clock::now();
     let mut state: ServerState = session.fetch_one(&Role::Login, query).await?;
-    state.host_time = clock::now();
+    // A suspended host or a jump of both clocks can put much time between the readings.
+    state.host_time = min_by_key(sent_at, clock::now(), |time| (*time - state.now).abs());
     Ok(state)
 }
 
