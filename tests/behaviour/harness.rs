@@ -92,11 +92,20 @@ async fn a_proxy_forwards_until_it_cuts() {
 async fn a_statement_is_found_as_a_blocker_only_while_a_consumer_waits_for_it() {
     let scenario = Scenario::inbox().await;
     let consumer = Database::at(&format!("{}&application_name=consumer", scenario.admin.url));
-    let insert = insert(1);
+    // The guard locks a message with one key, and its sequence with two.
+    let (message, sequence) = (
+        "select pg_advisory_xact_lock(1)",
+        "select pg_advisory_xact_lock(1, 1)",
+    );
+    let insert = format!("{message}; {sequence}; {}", insert(1));
 
-    for lock in [
-        "lock inbox in share mode",
-        "lock inbox in access exclusive mode",
+    for (lock, is_found) in [
+        ("lock inbox in share mode", true),
+        ("lock inbox in access exclusive mode", true),
+        (sequence, true),
+        ("lock inbox in share mode -- test_insert:", true),
+        (&format!("{message} -- test_insert:"), true),
+        (&format!("{sequence} -- test_insert:"), false),
     ] {
         let holder = scenario.open_transaction(lock).await;
         assert!(blockers(&scenario.admin).await.unwrap().is_empty());
@@ -111,6 +120,7 @@ async fn a_statement_is_found_as_a_blocker_only_while_a_consumer_waits_for_it() 
         };
         let (inserted, found) = tokio::join!(attempt(&consumer, &insert), find_and_release);
         inserted.unwrap();
-        assert!(found.len() == 1 && found[0].contains(lock), "{found:?}");
+        assert_eq!(found.len(), usize::from(is_found), "{lock}: {found:?}");
+        assert!(found.iter().all(|it| it.contains(lock)), "{found:?}");
     }
 }

@@ -29,9 +29,15 @@ pub(crate) async fn blockers(database: &Database) -> sqlx::Result<Vec<String>> {
     let query = "
         select blocker.query
         from pg_stat_activity as waiting
+        join pg_locks as wanted on wanted.pid = waiting.pid and not wanted.granted
         join pg_stat_activity as blocker on blocker.pid = any(pg_blocking_pids(waiting.pid))
         where waiting.application_name = 'consumer' and blocker.application_name <> 'consumer'
           and blocker.query !~ '^autovacuum: .* pg_(catalog|toast)'
+          -- Two locks last only for an instant: that for adding pages to a table, and that with
+          -- which the guard raises its sequence, which it also does for the test insert.
+          and wanted.locktype <> 'extend'
+          and not (wanted.locktype = 'advisory' and wanted.objsubid = 2
+              and blocker.query ~ '-- test_insert:')
           -- A new filter is in use a moment before the commit releases its lock. Only a
           -- transaction that has ended holds an exclusive lock without having an id.
           and not (blocker.backend_xid is null and exists (
