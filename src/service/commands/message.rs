@@ -5,6 +5,7 @@
 use std::{collections::BTreeMap, fmt, iter::zip};
 
 use serde::Serialize;
+use tokio::time::sleep;
 use uuid::{Uuid, fmt::Hyphenated};
 
 use super::wording::Description;
@@ -16,9 +17,13 @@ use crate::service::{
     postgres::{
         Event, EventKind, Session,
         messages::{self, Deletion, Message},
+        retries::RETRY_DELAY,
     },
     run::{Context, command::Command},
 };
+
+/// A health check's test insert locks a stored message for a moment, as a consumer does.
+const FORGET_RETRIES: usize = 3;
 
 pub(crate) const FORGET: Description = Description {
     summary: "Delete the message from its inbox",
@@ -103,18 +108,33 @@ async fn find_forgettable(
     Ok((found, copies))
 }
 
-/// Deletes the message and its saved copies. Fails if a transaction is processing it.
+/// Deletes the message and its saved copies. Fails if a transaction keeps processing it.
 pub(crate) async fn forget(context: &Context, key: &[String]) -> Result<Forgotten> {
     if context.audit.reason.is_none() {
         return Err(Error::invalid("a reason is required to delete a message"));
     }
     let mut session = context.database.connect().await?;
-    let (found, copies) = find_forgettable(&mut session, context, key).await?;
+    for _ in 0..FORGET_RETRIES {
+        match try_to_forget(&mut session, context, key).await {
+            Err(error) if error.kind == ErrorKind::InProgress => sleep(RETRY_DELAY).await,
+            result => return result,
+        }
+    }
+    try_to_forget(&mut session, context, key).await
+}
+
+/// Each attempt checks the holds, because a redelivery may have moved the message meanwhile.
+async fn try_to_forget(
+    session: &mut Session,
+    context: &Context,
+    key: &[String],
+) -> Result<Forgotten> {
+    let (found, copies) = find_forgettable(session, context, key).await?;
     let inbox = &found.inbox;
     let name = inbox.name();
     let description = format!("forget {name} {}", format::tuple(key));
     let event = Event::new(EventKind::Command, Some(name), description).by(&context.audit);
-    match messages::delete(&mut session, inbox, &found.key, &copies, event.insert_sql()).await? {
+    match messages::delete(session, inbox, &found.key, &copies, event.insert_sql()).await? {
         Deletion::Deleted => Ok(Forgotten {
             inbox: name.clone(),
             key: key.to_vec(),

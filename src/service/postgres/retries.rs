@@ -16,7 +16,7 @@ use crate::service::{
 };
 
 /// This delay lets the sessions that queued behind the failed attempt do their work.
-const RETRY_DELAY: Duration = Duration::from_millis(300);
+pub(crate) const RETRY_DELAY: Duration = Duration::from_millis(300);
 
 /// Work that is safe to repeat. This is a trait because the compiler cannot prove that an async
 /// closure over a `&mut Session` is `Send`.

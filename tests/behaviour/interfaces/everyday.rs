@@ -7,7 +7,8 @@ use serde_json::{Value, json};
 
 use crate::support::{
     Service, eventually,
-    scenario::{FIRST_DAY, FIRST_PARTITION, Scenario, UUIDV7, message_id},
+    gate::Gate,
+    scenario::{FIRST_DAY, FIRST_PARTITION, Scenario, UUIDV7, commit, insert, message_id},
     succeeded,
 };
 
@@ -171,6 +172,30 @@ async fn an_id_that_the_library_has_hashed_is_found_and_forgotten() {
     for path in ["/v1/messages?key=order-1", "/message?key=order-1"] {
         assert_contains(&text(&service, path).await, "has looked up its hash");
     }
+}
+
+#[tokio::test]
+async fn a_message_is_forgotten_if_it_is_locked_for_a_moment_but_not_while_the_lock_stays() {
+    let scenario = Scenario::second_day().await;
+    let key = message_id(1).to_string();
+    let forget = || scenario.inboxd(&["message", &key, "--forget", "--reason=replay"]);
+    // The trigger fires after an attempt has tried to lock the message.
+    let stop_after_attempt = "
+        create function stop() returns trigger language plpgsql
+            as 'begin perform public.gate(); return null; end';
+        create trigger stop after delete on inbox execute function stop()";
+    scenario.app.execute(stop_after_attempt).await;
+    let gate = Gate::new(&scenario).await;
+
+    let redelivery = scenario.open_transaction(&insert(1)).await;
+    let forgetting = gate.stop(forget()).await;
+    commit(redelivery).await;
+    gate.open().await;
+    forgetting.await.unwrap().success();
+    assert_eq!(scenario.deliver(1).await, Ok(1));
+
+    let _redelivery = scenario.open_transaction(&insert(1)).await;
+    forget().run().await.fails(1, "currently processing");
 }
 
 #[tokio::test]
