@@ -65,8 +65,8 @@ pub(crate) struct World {
 
 impl World {
     pub(crate) async fn create(seed: u64) -> Self {
-        // `invariants::watch` recognises statements by parts beyond their first kilobyte.
-        let server = Server::start(&[("track_activity_query_size", "4kB")]);
+        // `invariants::watch` recognises statements by parts far beyond their first kilobyte.
+        let server = Server::start(&[("track_activity_query_size", "32kB")]);
         let now = Utc.with_ymd_and_hms(2027, 12, 24, 12, 0, 0).unwrap();
         server.clock.set(now);
         let host_clock = Clock::create(&server.folder, "host");

@@ -96,6 +96,15 @@ async fn each_lock_that_blocks_inserts_is_requested_with_a_timeout_within_the_pr
         repeat(&scenario, &["run"]).await;
     }
     assert!(!scenario.exists("inbox_adopted").await);
+    repeat(&scenario, &["hold", "2027-03-05"]).await;
+    repeat(&scenario, &["release", "2027-03-05"]).await;
+    repeat(&scenario, &["run"]).await;
+    for mode in ["share row", "access"] {
+        let lock = format!(r#"."inbox_2027_03_05" in {mode} exclusive mode"#);
+        let log = scenario.server.log();
+        let mut requests = explicit_locks(&log).into_iter();
+        assert!(requests.any(|(_, line)| line.contains(&lock)), "{lock}");
+    }
     scenario
         .admin
         .execute("drop event trigger log_timeout")

@@ -138,8 +138,8 @@ pub(super) async fn watch(database: Database, messages: Arc<Mutex<Messages>>) {
                 let since = blocked_since.get_or_insert_with(Instant::now);
                 // An adoption and an undo take short locks on the table, and on the rows they move.
                 let is_adopting = messages.lock().unwrap().is_adopting;
-                let is_excused = (is_adopting
-                    || found.iter().all(|statement| locks_one_message(statement)))
+                let may_block = |it: &String| locks_one_message(it) || changes_hold_trigger(it);
+                let is_excused = (is_adopting || found.iter().all(may_block))
                     && since.elapsed() < Duration::from_secs(1);
                 assert!(is_excused, "an insert waits for {found:?}");
             }
@@ -154,4 +154,11 @@ fn locks_one_message(statement: &str) -> bool {
     let forgets = statement.contains("pg_try_advisory_xact_lock(")
         && statement.contains(r#"delete from "public"."inbox" "#);
     forgets || statement.contains("-- test_insert:")
+}
+
+/// The trigger of a retention hold comes and goes under a short lock on its partition. The tests in
+/// `guard::lock_timeouts` check the limit of that lock.
+fn changes_hold_trigger(statement: &str) -> bool {
+    statement.contains("create or replace trigger inboxd_hold ")
+        || statement.contains("drop trigger if exists inboxd_hold ")
 }
