@@ -163,8 +163,9 @@ async fn during_an_outage_no_figure_is_repeated_and_afterwards_the_counters_catc
 
     scenario.admin.execute("alter role app nologin").await;
     let disconnect = "select pg_terminate_backend(pid) from pg_stat_activity where usename = 'app'";
-    scenario.admin.execute(disconnect).await;
     eventually("the database cannot be read", async || {
+        // A connection that is being opened can escape the first attempt.
+        scenario.admin.execute(disconnect).await;
         (service.status().await?["stale"] == true).then_some(())
     })
     .await;
