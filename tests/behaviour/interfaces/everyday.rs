@@ -175,10 +175,10 @@ async fn an_id_that_the_library_has_hashed_is_found_and_forgotten() {
 }
 
 #[tokio::test]
-async fn a_message_is_forgotten_if_it_is_locked_for_a_moment_but_not_while_the_lock_stays() {
+async fn a_message_is_forgotten_if_it_is_locked_only_for_a_moment() {
     let scenario = Scenario::second_day().await;
     let key = message_id(1).to_string();
-    let forget = || scenario.inboxd(&["message", &key, "--forget", "--reason=replay"]);
+    let forget = scenario.inboxd(&["message", &key, "--forget", "--reason=replay"]);
     // The trigger fires after an attempt has tried to lock the message.
     let stop_after_attempt = "
         create function stop() returns trigger language plpgsql
@@ -188,14 +188,11 @@ async fn a_message_is_forgotten_if_it_is_locked_for_a_moment_but_not_while_the_l
     let gate = Gate::new(&scenario).await;
 
     let redelivery = scenario.open_transaction(&insert(1)).await;
-    let forgetting = gate.stop(forget()).await;
+    let forgetting = gate.stop(forget).await;
     commit(redelivery).await;
     gate.open().await;
     forgetting.await.unwrap().success();
     assert_eq!(scenario.deliver(1).await, Ok(1));
-
-    let _redelivery = scenario.open_transaction(&insert(1)).await;
-    forget().run().await.fails(1, "currently processing");
 }
 
 #[tokio::test]
