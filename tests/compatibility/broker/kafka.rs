@@ -6,6 +6,7 @@ mod child;
 mod cluster;
 mod dead_letters;
 mod example;
+mod forgotten;
 mod group;
 mod harmless;
 mod node;
@@ -15,6 +16,7 @@ mod positions;
 mod records;
 mod replaced_logs;
 mod settings;
+mod story;
 
 use std::sync::{
     LazyLock,

@@ -14,7 +14,7 @@ use rdkafka::{
 };
 
 use super::{
-    bookmarks::{Bookmark, Bookmarks},
+    bookmarks::{Bookmark, Bookmarks, State},
     unacknowledged::{Partition, Partitions},
 };
 use crate::consumer::lock;
@@ -31,7 +31,7 @@ pub(super) fn store_offsets<C: ConsumerContext>(
     for (partition, bookmark) in lock(bookmarks).iter_mut() {
         let position = positions.get(partition);
         if let Some(position) = position {
-            bookmark.move_to(*position);
+            bookmark.advance_to(*position);
         }
         if position.is_some() || bookmark.needs_commit {
             needs_commit |= mem::take(&mut bookmark.needs_commit);
@@ -55,15 +55,17 @@ fn add(
 ) -> KafkaResult<()> {
     if let Some(position) = bookmark.position {
         let mut element = list.add_partition(&partition.topic, partition.number);
-        element.set_metadata(bookmark.mark.to_string());
+        element.set_metadata(bookmark.metadata(position));
         element.set_offset(Offset::Offset(position))?;
     }
     Ok(())
 }
 
-/// Asks for another commit wherever the group's position is still ahead of this member's.
-pub(super) fn move_back_where_ahead(bookmarks: &Bookmarks, statistics: &Statistics) {
+/// Asks for another commit wherever the group's position is still ahead of this member's, and for
+/// each halt, because nothing shows whether its commit has succeeded.
+pub(super) fn repeat_uncertain_commits(bookmarks: &Bookmarks, statistics: &Statistics) {
     for (partition, bookmark) in lock(bookmarks).iter_mut() {
+        bookmark.needs_commit |= matches!(bookmark.state, State::Halted { .. });
         if let Some(facts) = partition.facts(statistics) {
             bookmark.needs_commit |= (0..facts.committed_offset).contains(&facts.stored_offset);
         }

@@ -19,10 +19,11 @@ use rdkafka::{
 };
 
 use super::{
-    bookmarks::Bookmarks,
+    bookmarks::{Bookmarks, State},
     commit_offsets, log_checks,
     log_ends::{Answer, Inspector, REQUEST_TIMEOUT},
     outages::Outages,
+    rewinds::Decision,
     settings::Settings,
     starts,
     unacknowledged::{Partition, Partitions},
@@ -68,7 +69,26 @@ impl Group {
     /// enough, because librdkafka never fetches from a new topic whose leader epoch is lower.
     pub(super) fn needs_new_client(&self) -> bool {
         self.lacks_bookmarks.load(Ordering::Relaxed)
-            || lock(&self.bookmarks).values().any(|each| each.is_rewound)
+            || lock(&self.bookmarks)
+                .values()
+                .any(|each| each.state == State::Moved)
+    }
+
+    /// Describes the first halted partition, and says how many there are.
+    pub(super) fn describe_halts(&self) -> Option<String> {
+        let bookmarks = lock(&self.bookmarks);
+        let halts = bookmarks
+            .iter()
+            .filter_map(|(partition, bookmark)| match bookmark.state {
+                State::Halted { cut } => Some((partition, bookmark.position?, cut)),
+                _ => None,
+            });
+        let (partition, position, cut) = halts.clone().min()?;
+        let first = Decision::HaltAt(cut).describe(partition, position);
+        Some(match halts.count() {
+            1 => first,
+            count => format!("{first}. In all, {count} partitions are halted; the log names each"),
+        })
     }
 
     /// Compares the logs of the assigned partitions with their marks, and returns their ends.
@@ -121,20 +141,15 @@ impl Group {
         mem::take(&mut *lock(&self.latest_error_text))
     }
 
-    /// Warns that a partition's offset was reset. `details` names the partition and the offset.
-    fn warn_about_reset(&self, details: &str) {
-        let consequence = if self.settings.starts_at_end() {
-            "The consumer skips to the end of the log, so the records that the log still has are \
-             not processed. To process them, reset the group's offset, and set auto.offset.reset \
-             to earliest"
-        } else {
-            "The consumer continues with the oldest record in the log. If Kafka has deleted \
-             records that were not processed yet, raise the topic's retention"
-        };
-        tracing::warn!(
-            details,
-            "the consumer group's offset is outside the log of a Kafka partition. {consequence}"
-        );
+    /// Suspends the partition whose offset librdkafka is resetting. Its warning names the partition,
+    /// and arrives before any record from the new offset.
+    fn overrule_reset(&self, warning: &str) {
+        let warning = format!(" {warning}");
+        for (Partition { topic, number }, bookmark) in lock(&self.bookmarks).iter_mut() {
+            if warning.contains(&format!(" {topic} [{number}]: ")) {
+                bookmark.suspend(bookmark.position.unwrap_or(0));
+            }
+        }
     }
 
     /// Stores the last offsets of the revoked partitions, and stops tracking them.
@@ -166,7 +181,7 @@ impl ClientContext for Group {
 
     fn log(&self, level: RDKafkaLogLevel, facility: &str, message: &str) {
         if matches!(level, RDKafkaLogLevel::Warning) && facility == OFFSET_FACILITY {
-            self.warn_about_reset(message);
+            self.overrule_reset(message);
         } else {
             DefaultClientContext.log(level, facility, message);
         }

@@ -1,75 +1,76 @@
 //! Notices that a partition's log was cut or replaced, which librdkafka often misses. It then
 //! continues at its old offset, or at the cut, and skips records.
 
-use std::{collections::HashMap, mem, sync::Mutex, time::Duration};
+use std::{
+    collections::{BTreeSet, HashMap},
+    mem,
+    sync::Mutex,
+    time::Duration,
+};
 
-use rdkafka::{Offset, error::KafkaResult};
+use rdkafka::{
+    Offset,
+    error::{KafkaError, KafkaResult, RDKafkaErrorCode as Code},
+};
 
 use super::{
-    bookmarks::{Bookmark, Bookmarks},
+    bookmarks::{Bookmark, Bookmarks, State},
     log_ends::{self, Answer, Inspector},
+    mark::{ANCHOR_AGE_MS, Fact, Mark},
+    rewinds::{self, Decision, Facts, Log},
     settings::Settings,
     unacknowledged::Partition,
 };
 use crate::{clock, consumer::lock};
 
-/// How long before its time a mark has its anchor. This is a part of the mark's stored format.
-const ANCHOR_AGE_MS: i64 = 60 * 60 * 1_000;
-
-type Offsets = HashMap<Partition, i64>;
-
 /// Compares each mark with its log, and returns the ends of the logs.
 ///
-/// 1. A mark that the log agrees with moves up to the present.
-/// 2. Otherwise the bookmark is rewound, as [`find_rewinds`] decides. It gets a mark of the new
-///    log, so that one cut causes only one rewind.
-/// 3. If a log has no leader or a request fails, the mark stays for the next check.
+/// 1. A mark that the log agrees with moves up.
+/// 2. Otherwise, or if the partition is suspended, [`rewinds::decide`] chooses its start. It gets a
+///    mark of the new log, so that one cut causes only one rewind.
+/// 3. If a log has no leader or its leader does not answer, the bookmark stays for the next check.
 pub(super) fn check(
     inspector: &Inspector,
     settings: &Settings,
     bookmarks: &Bookmarks,
     timeout: Duration,
 ) -> Answer {
-    // The order matters. Positions and new marks count only if the old marks still hold afterwards.
-    let before = lock(bookmarks).clone();
-    let ends = log_ends::ask(inspector, before.keys(), Offset::End, timeout)?;
-    let logs = Logs {
+    let check = Check {
         inspector,
-        ends: &ends,
+        settings,
+        bookmarks,
         timeout,
     };
-    let now_ms = clock::now().timestamp_millis();
-    let present = logs.first_offsets(|_| now_ms)?;
-    let anchors = logs.first_offsets(|_| now_ms - ANCHOR_AGE_MS)?;
-    let marked = logs.first_offsets(|partition| before[partition].mark.time_ms)?;
-    let rewinds = find_rewinds(&logs, settings, &before, marked)?;
+    let assigned: Vec<Partition> = lock(bookmarks).keys().cloned().collect();
+    if let Ok(ends) = check.partitions(&assigned)
+        && ends.values().all(Result::is_ok)
+    {
+        return Ok(ends);
+    }
 
-    for (partition, bookmark) in lock(bookmarks).iter_mut() {
-        let (Some(old), Some(&offset)) = (before.get(partition), present.get(partition)) else {
-            continue;
-        };
-        // Another check or a rebalance has been faster, or the member is about to be replaced.
-        if bookmark.mark != old.mark || old.is_rewound {
-            continue;
-        }
-
-        let mut mark = old.mark;
-        mark.position = old.position.unwrap_or(mark.position);
-        if let Some(&start) = rewinds.get(partition) {
-            bookmark.rewind(start);
-            mark.position = bookmark.position.unwrap_or(start);
-            tracing::warn!(
-                offset = mark.position,
-                "the log of {partition} was cut or replaced, as by an unclean leader election or \
-                 a topic that was created again. The consumer continues from the offset shown in \
-                 this log line, and skips the records that the inbox still remembers"
+    // One broker fails a request for all. Asking for the leaders also tells the inspector of new
+    // leaders and partitions, which it would not look for within five minutes.
+    let topics: BTreeSet<&String> = assigned.iter().map(|partition| &partition.topic).collect();
+    let leaders = log_ends::leaders(inspector, topics, timeout)?;
+    let mut ends = HashMap::new();
+    let mut by_leader: HashMap<i32, Vec<Partition>> = HashMap::new();
+    for partition in assigned {
+        if let Some(leader) = leaders.get(&partition) {
+            by_leader.entry(*leader).or_default().push(partition);
+        } else {
+            ends.insert(
+                partition,
+                Err(KafkaError::MetadataFetch(Code::LeaderNotAvailable)),
             );
         }
-        // An idle partition keeps its time, and so needs no commits.
-        if offset > mark.offset || rewinds.contains_key(partition) {
-            (mark.time_ms, mark.anchor, mark.offset) = (now_ms, anchors[partition], offset);
-        }
-        bookmark.set_mark(mark);
+    }
+    // Every leader is asked before the first error is returned.
+    let answers: Vec<Answer> = by_leader
+        .values()
+        .map(|led| check.partitions(led))
+        .collect();
+    for answer in answers {
+        ends.extend(answer?);
     }
     Ok(ends)
 }
@@ -87,75 +88,213 @@ pub(super) fn check_alone(
     mem::take(&mut *lock(&bookmarks))
 }
 
-/// Returns the offset from which to read again, for each log that contradicts its mark. `marked`
-/// has the first offsets at the times of the marks. That offset is the lower of the mark's position
-/// and this one:
-///
-/// 1. The anchor, if the log still agrees with it. The apparent cut would be too late, because the
-///    records that follow a cut can be older than the mark, as when a producer retries them.
-/// 2. Otherwise the beginning, because this may be a new topic.
-/// 3. In a group that starts at the end, the apparent cut. It has never wanted the older records.
-fn find_rewinds(
-    logs: &Logs<'_>,
-    settings: &Settings,
-    bookmarks: &HashMap<Partition, Bookmark>,
-    mut marked: Offsets,
-) -> KafkaResult<Offsets> {
-    marked.retain(|partition, offset| *offset < bookmarks[partition].mark.offset);
-    let mut rewinds = Offsets::new();
-    if marked.is_empty() {
-        return Ok(rewinds);
-    }
-
-    let oldest = log_ends::ask(
-        logs.inspector,
-        marked.keys(),
-        Offset::Beginning,
-        logs.timeout,
-    )?;
-    let anchors = logs.first_offsets(|each| bookmarks[each].mark.time_ms - ANCHOR_AGE_MS)?;
-    for (partition, cut) in marked {
-        let mark = bookmarks[&partition].mark;
-        let sound_until = if settings.starts_at_end() {
-            cut
-        } else if anchors[&partition] == mark.anchor {
-            mark.anchor
-        } else {
-            0
-        };
-        let start = sound_until
-            .min(mark.position)
-            .max(oldest[&partition].clone()?);
-        rewinds.insert(partition, start);
-    }
-    Ok(rewinds)
-}
-
-/// The logs of one check.
-struct Logs<'a> {
+struct Check<'a> {
     inspector: &'a Inspector,
-    ends: &'a HashMap<Partition, KafkaResult<i64>>,
+    settings: &'a Settings,
+    bookmarks: &'a Bookmarks,
     timeout: Duration,
 }
 
-impl Logs<'_> {
-    /// Finds the first offset at or after a time in each log that has a leader. If a log has no
-    /// such record, that is its end.
-    fn first_offsets(&self, time_ms: impl Fn(&Partition) -> i64) -> KafkaResult<Offsets> {
-        let mut offsets = Offsets::new();
-        for (partition, end) in self.ends {
-            if let Ok(end) = end {
-                offsets.insert(partition.clone(), *end);
+type Offsets = HashMap<Partition, i64>;
+
+/// The bookmarks of some partitions, as they were when the check began.
+type Snapshot = HashMap<Partition, Bookmark>;
+
+impl Check<'_> {
+    fn partitions(&self, partitions: &[Partition]) -> Answer {
+        let bookmarks = lock(self.bookmarks);
+        let copy = |partition: &Partition| Some((partition.clone(), *bookmarks.get(partition)?));
+        let mut before: Snapshot = partitions.iter().filter_map(copy).collect();
+        drop(bookmarks);
+
+        let answer = log_ends::ask(self.inspector, before.keys(), Offset::End, self.timeout)?;
+        let known = |(partition, end): (&Partition, &KafkaResult<i64>)| {
+            Some((partition.clone(), *end.as_ref().ok()?))
+        };
+        let ends: Offsets = answer.iter().filter_map(known).collect();
+        before.retain(|partition, bookmark| {
+            ends.contains_key(partition)
+                && matches!(bookmark.state, State::Reading | State::Suspended { .. })
+        });
+
+        // The order matters. New marks count only if the old ones still hold afterwards.
+        let now_ms = clock::now().timestamp_millis();
+        let marks = self.new_marks(&before, &ends, now_ms)?;
+        let doubtful_logs = self.doubtful_logs(&before, &ends, now_ms)?;
+
+        let mut bookmarks = lock(self.bookmarks);
+        for (partition, old) in &before {
+            // Another check, a rebalance or librdkafka may have been faster.
+            let is_unchanged = |new: &&mut Bookmark| (new.state, new.mark) == (old.state, old.mark);
+            let Some(bookmark) = bookmarks.get_mut(partition).filter(is_unchanged) else {
+                continue;
+            };
+            let mark = marks.get(partition).copied();
+            match doubtful_logs.get(partition) {
+                Some(log) => self.relocate(partition, bookmark, *log, mark, now_ms),
+                None => self.confirm(bookmark, old.position, ends[partition], mark),
             }
         }
+        Ok(answer)
+    }
 
-        let question = |partition| (partition, Offset::Offset(time_ms(partition).max(0)));
-        let questions = offsets.keys().map(question);
+    /// Makes a mark of each log whose answers can be trusted.
+    fn new_marks(
+        &self,
+        before: &Snapshot,
+        ends: &Offsets,
+        now_ms: i64,
+    ) -> KafkaResult<HashMap<Partition, Mark>> {
+        let read_ms = |bookmark: &Bookmark| {
+            let received = bookmark.newest_ms.map(|newest| newest + 1);
+            let marked = bookmark.mark.map(|mark| mark.read.time_ms);
+            received.or(marked).unwrap_or(now_ms).min(now_ms).max(0)
+        };
+        let first = self.first_offsets(before, |_| 0)?;
+        let anchors = self.first_offsets(before, |each| read_ms(each) - ANCHOR_AGE_MS)?;
+        let read = self.first_offsets(before, read_ms)?;
+        let seen = self.first_offsets(before, |_| now_ms)?;
+
+        let mark = |(partition, bookmark): (&Partition, &Bookmark)| {
+            // After DeleteRecords, Kafka can wrongly answer that it has no record since a time. It
+            // does so for any time if a whole segment awaits its removal, and otherwise until the
+            // time of a deleted record.
+            let is_credible = first.contains_key(partition) && bookmark.newest_ms < Some(now_ms);
+            let end = is_credible.then_some(ends[partition]);
+            let offset = |found: &Offsets| found.get(partition).copied().or(end);
+            let mark = Mark {
+                read: Fact {
+                    time_ms: read_ms(bookmark),
+                    offset: offset(&read)?,
+                },
+                seen: Fact {
+                    time_ms: now_ms,
+                    offset: offset(&seen)?,
+                },
+                anchor: offset(&anchors)?,
+            };
+            Some((partition.clone(), mark))
+        };
+        Ok(before.iter().filter_map(mark).collect())
+    }
+
+    /// Describes the logs that contradict their marks, and those of the suspended partitions.
+    fn doubtful_logs(
+        &self,
+        before: &Snapshot,
+        ends: &Offsets,
+        now_ms: i64,
+    ) -> KafkaResult<HashMap<Partition, Log>> {
+        let read_ms = |each: &Bookmark| each.mark.map_or(now_ms, |mark| mark.read.time_ms);
+        let seen_ms = |each: &Bookmark| each.mark.map_or(now_ms, |mark| mark.seen.time_ms);
+        let or_end = |found: &Offsets, partition: &Partition| {
+            *found.get(partition).unwrap_or(&ends[partition])
+        };
+        let read = self.first_offsets(before, read_ms)?;
+        let seen = self.first_offsets(before, seen_ms)?;
+
+        let mut doubtful = before.clone();
+        doubtful.retain(|partition, bookmark| {
+            let (at_read, at_seen) = (or_end(&read, partition), or_end(&seen, partition));
+            let cut = bookmark
+                .mark
+                .and_then(|mark| mark.apparent_cut(at_read, at_seen));
+            cut.is_some() || bookmark.state != State::Reading
+        });
+        let anchors = self.first_offsets(&doubtful, |each| read_ms(each) - ANCHOR_AGE_MS)?;
+        let present = self.first_offsets(&doubtful, |_| now_ms)?;
+        let beginnings = log_ends::ask(
+            self.inspector,
+            doubtful.keys(),
+            Offset::Beginning,
+            self.timeout,
+        )?;
+
+        let mut logs = HashMap::new();
+        for (partition, oldest) in beginnings {
+            let log = Log {
+                oldest: oldest?,
+                end: ends[&partition],
+                at_anchor: or_end(&anchors, &partition),
+                at_read: or_end(&read, &partition),
+                at_seen: or_end(&seen, &partition),
+                at_now: or_end(&present, &partition),
+            };
+            logs.insert(partition, log);
+        }
+        Ok(logs)
+    }
+
+    /// Finds the first offset at or after a time, in each log that has such a record.
+    fn first_offsets(
+        &self,
+        bookmarks: &Snapshot,
+        time_ms: impl Fn(&Bookmark) -> i64,
+    ) -> KafkaResult<Offsets> {
+        let question = |(partition, each)| (partition, Offset::Offset(time_ms(each).max(0)));
+        let questions = bookmarks.iter().map(question);
+        let mut offsets = Offsets::new();
         for (partition, found) in log_ends::ask_at(self.inspector, questions, self.timeout)? {
-            if let Some(offset) = found? {
-                offsets.insert(partition, offset);
-            }
+            offsets.extend(found?.map(|offset| (partition, offset)));
         }
         Ok(offsets)
+    }
+
+    /// Updates the bookmark of a sound log. `position` is the one from before the check.
+    fn confirm(
+        &self,
+        bookmark: &mut Bookmark,
+        position: Option<i64>,
+        end: i64,
+        mark: Option<Mark>,
+    ) {
+        // Without this commit, the next owner would start at a later end.
+        if bookmark.position.is_none() && self.settings.starts_at_end() {
+            (bookmark.position, bookmark.needs_commit) = (Some(end), true);
+        }
+        bookmark.checked_position = position.unwrap_or(0);
+        // A position beyond the end may belong to another log, for which no mark must vouch. But it
+        // is no evidence of that, because an open transaction holds the end back.
+        if let Some(mark) = mark
+            && position <= Some(end)
+        {
+            bookmark.set_mark(Some(bookmark.mark.map_or(mark, |old| old.updated_by(mark))));
+        }
+    }
+
+    /// Moves or halts the bookmark of a doubtful log.
+    fn relocate(
+        &self,
+        partition: &Partition,
+        bookmark: &mut Bookmark,
+        log: Log,
+        new_mark: Option<Mark>,
+        now_ms: i64,
+    ) {
+        let position = bookmark.position.unwrap_or(0);
+        let decision = rewinds::decide(&Facts {
+            position,
+            checked_position: bookmark.checked_position,
+            suspected_cut: match bookmark.state {
+                State::Suspended { cut } => Some(cut),
+                _ => None,
+            },
+            mark: bookmark.mark,
+            log,
+            now_ms,
+            starts_at_end: self.settings.starts_at_end(),
+        });
+        tracing::warn!("{}", decision.describe(partition, position));
+
+        match decision {
+            Decision::HaltAt(cut) => bookmark.set_state(State::Halted { cut }),
+            Decision::SkipToOldest(start)
+            | Decision::SkipToEnd(start)
+            | Decision::RewindTo(start) => {
+                (bookmark.position, bookmark.checked_position) = (Some(start), start);
+                bookmark.set_mark(new_mark);
+                bookmark.set_state(State::Moved);
+            }
+        }
     }
 }

@@ -1,4 +1,4 @@
-//! Asks the brokers where the logs of partitions begin and end.
+//! Asks the brokers who leads the logs of partitions, and where those logs begin and end.
 //!
 //! The questions have a client of their own. On the member's client, each would wait behind a
 //! fetch, and would keep the member from leaving its group until it was answered.
@@ -32,6 +32,24 @@ impl ClientContext for Silent {
 }
 
 impl ConsumerContext for Silent {}
+
+/// Asks for the id of the broker that leads each partition of these topics, where one does.
+pub(super) fn leaders<'a>(
+    inspector: &Inspector,
+    topics: impl IntoIterator<Item = &'a String>,
+    timeout: Duration,
+) -> KafkaResult<HashMap<Partition, i32>> {
+    let mut leaders = HashMap::new();
+    for topic in topics {
+        let metadata = inspector.fetch_metadata(Some(topic), timeout)?;
+        let partitions = metadata.topics().iter().flat_map(|each| each.partitions());
+        for found in partitions.filter(|each| each.leader() >= 0) {
+            let (topic, number) = (topic.clone(), found.id());
+            leaders.insert(Partition { topic, number }, found.leader());
+        }
+    }
+    Ok(leaders)
+}
 
 /// Asks for the beginnings or the ends of these partitions. Under the isolation level
 /// `read_committed`, a partition ends where a producer's open transaction begins.

@@ -9,12 +9,11 @@ use std::{
     time::{Duration, Instant},
 };
 
-use rdkafka::{consumer::Consumer, error::KafkaResult};
 use tokio::sync::watch;
 
 use super::{
     group::Group,
-    log_ends::{Answer, Inspector, REQUEST_TIMEOUT},
+    log_ends::{self, Answer, REQUEST_TIMEOUT},
 };
 use crate::consumer::lock;
 
@@ -54,7 +53,6 @@ impl LogWatch {
 fn keep_asking(group: &Group, topics: &[String], reply: &watch::Sender<Answer>) {
     let inspector = &group.inspector;
     let mut asked_at = Instant::now();
-    let mut was_complete = true;
     while !reply.is_closed() {
         // Polling discards the client's log and its errors, which would pile up otherwise.
         let _ = inspector.poll(POLL_TIMEOUT);
@@ -65,22 +63,10 @@ fn keep_asking(group: &Group, topics: &[String], reply: &watch::Sender<Answer>) 
         asked_at = Instant::now();
         let answer = if lock(&group.bookmarks).is_empty() {
             // A frozen broker costs the member its partitions, and the outage must stay visible.
-            refresh_leaders(inspector, topics).map(|()| HashMap::new())
+            log_ends::leaders(inspector, topics, REQUEST_TIMEOUT).map(|_| HashMap::new())
         } else {
-            if !was_complete {
-                // Without fetches, librdkafka would not look for new leaders for five minutes.
-                let _ = refresh_leaders(inspector, topics);
-            }
             group.check_logs()
         };
-        was_complete = matches!(&answer, Ok(ends) if ends.values().all(Result::is_ok));
         let _ = reply.send(answer);
     }
-}
-
-fn refresh_leaders(inspector: &Inspector, topics: &[String]) -> KafkaResult<()> {
-    for topic in topics {
-        inspector.fetch_metadata(Some(topic), REQUEST_TIMEOUT)?;
-    }
-    Ok(())
 }

@@ -2,19 +2,20 @@
 //! make the group evict the member and reassign its partitions.
 
 use std::{
-    sync::{Arc, Weak},
+    sync::{Arc, Mutex, Weak},
     thread,
     time::{Duration, Instant},
 };
 
 use rdkafka::{
-    Offset,
+    Offset, TopicPartitionList,
     consumer::Consumer,
     error::{KafkaError, KafkaResult},
 };
 use tokio::sync::{mpsc, oneshot};
 
 use super::{
+    bookmarks::State,
     buffer::{self, Record},
     commit_offsets,
     errors::{self, Consequence},
@@ -22,7 +23,7 @@ use super::{
     log_ends::Inspector,
     log_watch::LogWatch,
     record::{self, Origin},
-    unacknowledged::{Partition, Place},
+    unacknowledged::{Partition, Place, Segment},
 };
 use crate::consumer::{
     BoxError,
@@ -213,14 +214,17 @@ impl Poller {
     }
 
     fn check_for_outages(&mut self) {
-        let outages = &self.client.context().outages;
-        if let Some(statistics) = outages.take_statistics()
+        let group = self.client.context();
+        if let Some(statistics) = group.outages.take_statistics()
             && let Ok(assignment) = self.client.assignment()
         {
             let assigned: Vec<_> = assignment.elements().iter().map(Partition::of).collect();
             let has_room = !self.records.take_was_full();
-            outages.check(&statistics, &assigned, self.log_watch.latest(), has_room);
-            commit_offsets::move_back_where_ahead(&self.client.context().bookmarks, &statistics);
+            let (ends, halts) = (self.log_watch.latest(), group.describe_halts());
+            group
+                .outages
+                .check(&statistics, &assigned, ends, has_room, halts);
+            commit_offsets::repeat_uncertain_commits(&group.bookmarks, &statistics);
         }
     }
 
@@ -272,24 +276,18 @@ impl Poller {
             topic: delivery.topic.clone(),
             number: origin.partition,
         };
-        let group = self.client.context();
-        let tracked = group.partitions.receive(&partition, origin.offset);
-        match tracked.place {
-            Place::Later => {}
-            // The group's offset may be missing or outside the log, and the partition's next owner
-            // could then skip records that are still in progress here.
-            Place::First => {
-                if let Some(bookmark) = lock(&group.bookmarks).get_mut(&partition) {
-                    bookmark.needs_commit = true;
-                }
-            }
-            Place::Truncated => return self.rewind(&partition, origin.offset),
-        }
+        let Some(segment) = self.track(&partition, &delivery, origin.offset) else {
+            // Otherwise librdkafka could fetch the whole log. The next record repeats a failed pause.
+            let mut list = TopicPartitionList::new();
+            list.add_partition(&partition.topic, partition.number);
+            let _ = self.client.pause(&list);
+            return;
+        };
 
         self.records.push(Record {
             delivery,
             origin,
-            segment: tracked.segment,
+            segment,
         });
         // Waiting only serves to avoid a pause.
         if !self.is_paused {
@@ -297,14 +295,38 @@ impl Poller {
         }
     }
 
-    /// Follows librdkafka, which has found that a log was truncated at this offset.
-    fn rewind(&self, partition: &Partition, offset: i64) {
-        if let Some(bookmark) = lock(&self.client.context().bookmarks).get_mut(partition) {
-            if !bookmark.is_rewound {
-                tracing::warn!(offset, "the log of {partition} was truncated");
-            }
-            bookmark.rewind(offset);
+    /// Returns the segment that now tracks this record, or `None` if its partition is not read.
+    fn track(
+        &self,
+        partition: &Partition,
+        delivery: &RawDelivery,
+        offset: i64,
+    ) -> Option<Arc<Mutex<Segment>>> {
+        let group = self.client.context();
+        let mut bookmarks = lock(&group.bookmarks);
+        let bookmark = bookmarks.get_mut(partition)?;
+        // librdkafka goes back silently if the leader epochs show where a log was cut.
+        if Some(offset) < bookmark.position {
+            bookmark.suspend(offset);
         }
+        if bookmark.state != State::Reading {
+            return None;
+        }
+
+        let tracked = group.partitions.receive(partition, offset);
+        match tracked.place {
+            Place::Later => {}
+            // The group's offset may be missing, and the partition's next owner could then skip
+            // records that are still in progress here.
+            Place::First => bookmark.needs_commit = true,
+            Place::Truncated => {
+                bookmark.suspend(offset);
+                return None;
+            }
+        }
+        let time_ms = delivery.timestamp.map(|time| time.timestamp_millis());
+        bookmark.newest_ms = bookmark.newest_ms.max(time_ms);
+        Some(tracked.segment)
     }
 
     /// Limits the memory while the consumer is slower than Kafka:

@@ -13,6 +13,7 @@ mod mark;
 mod member;
 mod outages;
 mod record;
+mod rewinds;
 mod settings;
 mod stalls;
 mod starts;
@@ -55,8 +56,8 @@ use crate::consumer::{BoxError, lock};
 /// group is first assigned that partition. A restart therefore skips no records, as long as the
 /// committed offset is still in the log.
 ///
-/// If that offset has left the log, for example because the topic's retention has deleted it, the
-/// source logs a warning, and `auto.offset.reset` decides what happens:
+/// If the topic's retention has deleted the record at that offset, the source logs a warning, and
+/// `auto.offset.reset` decides what happens:
 ///
 /// | Value | What the source does |
 /// | --- | --- |
@@ -65,8 +66,10 @@ use crate::consumer::{BoxError, lock};
 /// | `error` | It stops with an error instead, as it does for a group that has no offset yet. |
 ///
 /// The source also notices if an unclean leader election cuts a log, or if a topic is created
-/// again. It then logs a warning, and reads again from where the log was sound. For this, it uses
-/// the metadata of the group's offsets.
+/// again. It then logs a warning, and reads again from where the log was sound. If that could skip
+/// records or repeat forgotten ones, it halts the partition, and the consumer is
+/// [paused](super::Status::Paused) until you reset the group's offset. For this, it uses the
+/// metadata of the group's offsets.
 ///
 /// # Examples
 /// For TLS and SCRAM, enable the feature `kafka-tls` of inboxd. For Kerberos or OIDC, add `rdkafka`

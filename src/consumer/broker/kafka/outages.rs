@@ -108,6 +108,7 @@ impl Outages {
         assigned: &[Partition],
         ends: Answer,
         has_room: bool,
+        halts: Option<String>,
     ) {
         let position_of = |partition: &Partition| {
             let facts = partition.facts(statistics)?;
@@ -121,7 +122,7 @@ impl Outages {
         });
         let group_problem = state.diagnose_group(statistics, assigned, Instant::now());
 
-        match group_problem.or(stall) {
+        match group_problem.or(halts).or(stall) {
             Some(reason) => self.health.report(Problem::PartialOutage, reason),
             None => self.health.resolve(Problem::PartialOutage),
         }
@@ -347,7 +348,7 @@ mod tests {
                 cgrp: Some(group),
                 ..Statistics::default()
             };
-            outages.check(&statistics, &[], Ok(Default::default()), true);
+            outages.check(&statistics, &[], Ok(Default::default()), true, None);
             assert_eq!(health.status(), expected, "{join_state}");
         }
     }

@@ -1,6 +1,6 @@
 //! Decides where a member starts in the partitions that it is assigned:
 //!
-//! 1. At the group's offset, or earlier if the log contradicts the mark that was committed with it.
+//! 1. At the group's offset, unless the check of the log moves or halts the partition.
 //! 2. Without such an offset, where `auto.offset.reset` says. The end is committed at once, or the
 //!    next owner would start at a later end, and skip the records in between.
 
@@ -13,10 +13,10 @@ use rdkafka::{
 };
 
 use super::{
-    bookmarks::Bookmark,
+    bookmarks::{Bookmark, State},
     log_checks,
     log_ends::{self, Inspector, REQUEST_TIMEOUT},
-    mark::Mark,
+    rewinds::Decision,
     settings::Settings,
     unacknowledged::Partition,
 };
@@ -36,11 +36,17 @@ pub(super) fn choose<C: ConsumerContext>(
     for commit in commits.elements() {
         // After an error the offset is invalid too, although the group may have a position.
         commit.error()?;
-        let position = commit.offset().to_raw().filter(|offset| *offset >= 0);
-        let mark = Mark::parse(commit.metadata()).unwrap_or_default();
-        bookmarks.insert(Partition::of(&commit), Bookmark::new(position, mark));
+        let partition = Partition::of(&commit);
+        let bookmark = match commit.offset() {
+            Offset::Offset(offset) => Bookmark::committed(offset, commit.metadata()),
+            _ => Bookmark::default(),
+        };
+        if let (State::Halted { cut }, Some(position)) = (bookmark.state, bookmark.position) {
+            tracing::warn!("{}", Decision::HaltAt(cut).describe(&partition, position));
+        }
+        bookmarks.insert(partition, bookmark);
     }
-    start_where_missing(inspector, settings, &mut bookmarks);
+    warn_where_missing(inspector, settings, &bookmarks);
 
     let mut bookmarks = log_checks::check_alone(inspector, settings, bookmarks, REQUEST_TIMEOUT);
     for (partition, bookmark) in &mut bookmarks {
@@ -49,41 +55,34 @@ pub(super) fn choose<C: ConsumerContext>(
         {
             start.set_offset(Offset::Offset(position))?;
         }
-        bookmark.is_rewound = false;
+        if bookmark.state == State::Moved {
+            bookmark.state = State::Reading;
+        }
     }
     Ok(bookmarks)
 }
 
-/// Warns about the records that a group without an offset misses. If it starts at the end, that
-/// becomes its position. A log that does not answer is left to librdkafka.
-fn start_where_missing(
+/// Warns about the records that a group without an offset misses.
+fn warn_where_missing(
     inspector: &Inspector,
     settings: &Settings,
-    bookmarks: &mut HashMap<Partition, Bookmark>,
+    bookmarks: &HashMap<Partition, Bookmark>,
 ) {
-    let starts_at_end = settings.starts_at_end();
-    let edge = if starts_at_end {
-        Offset::End
-    } else {
-        Offset::Beginning
-    };
     let is_missing = |partition: &&Partition| bookmarks[*partition].position.is_none();
-    let missing: Vec<_> = bookmarks.keys().filter(is_missing).cloned().collect();
-    let edges = log_ends::ask(inspector, &missing, edge, REQUEST_TIMEOUT);
-    let mut edges = edges.unwrap_or_default();
-
-    for partition in missing {
-        let offset = edges.remove(&partition).and_then(Result::ok);
-        if starts_at_end {
+    let missing = bookmarks.keys().filter(is_missing);
+    if settings.starts_at_end() {
+        for partition in missing {
             tracing::warn!(
-                offset,
                 "the consumer group has no offset in {partition}, and starts at its end because \
                  auto.offset.reset is latest; earlier records are not processed"
             );
-            let mut bookmark = Bookmark::new(offset, Mark::default());
-            bookmark.needs_commit = true;
-            bookmarks.insert(partition, bookmark);
-        } else if offset > Some(0) {
+        }
+        return;
+    }
+
+    let beginnings = log_ends::ask(inspector, missing, Offset::Beginning, REQUEST_TIMEOUT);
+    for (partition, oldest) in beginnings.unwrap_or_default() {
+        if let Ok(offset @ 1..) = oldest {
             tracing::warn!(
                 offset,
                 "the consumer group has no offset in {partition}, and Kafka has already deleted \

@@ -54,13 +54,16 @@ impl Child {
         String::from_utf8_lossy(&fs::read(&self.output).unwrap()).into_owned()
     }
 
-    /// Waits until the latest line with the status contains this text.
+    /// The latest line with the status.
+    pub(super) fn status(&self) -> Option<String> {
+        let output = self.output();
+        let line = output.lines().rfind(|line| line.starts_with("status: "));
+        line.map(String::from)
+    }
+
+    /// Waits until the status contains this text.
     pub(super) async fn reports(&self, text: &str) {
-        let is_reported = async || {
-            let output = self.output();
-            let report = output.lines().rfind(|line| line.starts_with("status: "))?;
-            report.contains(text).then_some(())
-        };
+        let is_reported = async || self.status()?.contains(text).then_some(());
         eventually(&format!("a report of {text:?}"), is_reported).await;
     }
 

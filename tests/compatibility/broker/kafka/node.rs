@@ -37,6 +37,7 @@ group.consumer.heartbeat.interval.ms=500
 log.cleaner.backoff.ms=500
 log.cleaner.dedupe.buffer.size=8388608
 log.index.size.max.bytes=65536
+log.retention.check.interval.ms=15000
 ";
 
 /// Clients without a login may do everything, and the others only what an ACL allows.

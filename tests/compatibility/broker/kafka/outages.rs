@@ -1,10 +1,13 @@
 //! Outages of a part of the cluster, which librdkafka waits out without returning an error.
 
-use rdkafka::types::{RDKafkaApiKey as Request, RDKafkaRespErr as Answer};
+use rdkafka::{
+    mocking::MockCoordinator,
+    types::{RDKafkaApiKey as Request, RDKafkaRespErr as Answer},
+};
 use tokio::sync::Barrier;
 
 use super::{
-    replaced_logs::{commit_with, in_minutes, marked, member_at_25},
+    replaced_logs::{commit_with, in_minutes, member_at_25},
     *,
 };
 
@@ -114,7 +117,6 @@ async fn a_check_of_the_log_that_fails_is_reported_and_holds_up_no_record() {
         paused(health, "does not answer").await;
         cluster.clear_request_errors(Request::ListOffsets);
         working(health).await;
-        marked(&broker, 1, 1).await;
     })
     .await;
 }
@@ -124,14 +126,50 @@ async fn a_mark_still_counts_if_the_first_attempt_to_read_or_to_check_it_fails()
     for request in [Request::OffsetFetch, Request::ListOffsets] {
         let ((broker, cluster), database) = (start_mock(), prepared().await);
         broker.send_all(0, 0..20).await;
-        commit_with(&broker, 10, "inboxd:1 1700000000000 30 0").await;
-        cluster.request_errors(request, &[Answer::RD_KAFKA_RESP_ERR_UNKNOWN]);
+        let mark = format!("inboxd:3 10 reading 0 {0} 30 {0} 30", in_minutes(-1));
+        commit_with(&broker, 10, &mark).await;
+        // A failed check is repeated at once for each leader.
+        cluster.request_errors(request, &[Answer::RD_KAFKA_RESP_ERR_UNKNOWN; 2]);
 
         consumer(&database.pool)
             .run(broker.source().await, worked(&database, 20), work)
             .await
             .unwrap();
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_broker_that_answers_too_late_does_not_keep_the_other_logs_from_their_check() {
+    let cluster = MockCluster::new(2).unwrap();
+    let mut broker = Kafka::new(cluster.bootstrap_servers());
+    broker.config.set("auto.offset.reset", "latest");
+    broker.config.set("session.timeout.ms", "120000");
+    let topic = broker.topic(QUEUE);
+    for name in [&topic, &broker.topic(DEAD_LETTERS)] {
+        cluster.create_topic(name, PARTITIONS, 2).unwrap();
+    }
+    for (partition, leader) in [(0, 1), (1, 2), (2, 2)] {
+        cluster
+            .partition_leader(&topic, partition, Some(leader))
+            .unwrap();
+    }
+    let group = MockCoordinator::Group(topic.clone());
+    cluster.coordinator(group, 1).unwrap();
+
+    // Only a check commits the start of a partition without records.
+    cluster.request_errors(
+        Request::ListOffsets,
+        &[Answer::RD_KAFKA_RESP_ERR_UNKNOWN; MANY],
+    );
+    let source = connected(broker.source().await).await;
+    warned(&["starts at its end", &broker.prefix]).await;
+    cluster
+        .broker_round_trip_time(2, Duration::from_secs(6))
+        .unwrap();
+    cluster.clear_request_errors(Request::ListOffsets);
+    broker.committed(0, 0).await;
+    cluster.broker_round_trip_time(2, Duration::ZERO).unwrap();
+    source.close().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -219,7 +257,8 @@ async fn a_commit_that_waits_for_the_coordinator_holds_up_no_partition() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_commit_that_moves_the_position_back_is_repeated_until_it_succeeds() {
     let (broker, cluster) = start_mock();
-    broker.commit(&[(0, 50)]).await;
+    let mark = format!("inboxd:3 50 reading 0 {0} 50 {0} 50", in_minutes(-1));
+    commit_with(&broker, 50, &mark).await;
     broker.send_all(0, 0..20).await;
     let refusal = Answer::RD_KAFKA_RESP_ERR_INVALID_COMMIT_OFFSET_SIZE;
     cluster.request_errors(Request::OffsetCommit, &[refusal; 3]);

@@ -2,7 +2,10 @@
 
 use sqlx::Executor;
 
-use super::*;
+use super::{
+    forgotten::{Cut, elect_uncleanly},
+    *,
+};
 
 /// librdkafka's background commit does not happen while a test runs.
 async fn start_at_latest() -> Kafka {
@@ -54,23 +57,13 @@ async fn records_that_wait_or_arrive_during_the_first_restart_of_a_group_are_pro
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_position_outside_the_log_is_corrected_when_the_first_record_arrives() {
+async fn a_position_beyond_the_end_of_a_young_log_is_corrected_without_skipping_a_record() {
     let broker = start_at_latest().await;
+    broker.send_all(0, 0..5).await;
     broker.commit(&[(0, 1_000_000)]).await;
 
-    // Records are skipped until the source has found the end of the log.
-    let mut source = connected(broker.source().await).await;
-    let received = eventually("a record", async || {
-        broker.send_all(0, 0..1).await;
-        timeout(Duration::from_millis(200), source.next())
-            .await
-            .ok()
-    })
-    .await;
-
-    let offset = received.unwrap().unwrap().delivery.kafka_offset().unwrap();
-    broker.committed(0, offset as u64).await;
-    source.close().await;
+    assert_eq!(replaced_logs::first_offset(&broker).await, Some(0));
+    broker.committed(0, 1).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -87,8 +80,8 @@ async fn a_position_that_has_left_the_log_causes_a_warning_that_says_what_is_ski
         broker.delete_records(0, 5).await;
 
         let source = connected(broker.source().await).await;
-        let partition = format!("{} [0]", broker.topic(QUEUE));
-        warned(&[consequence, &partition, "at offset 2 "]).await;
+        let cause = "offset 2 is outside the log of partition 0";
+        warned(&[consequence, cause, &broker.prefix]).await;
         source.close().await;
     }
 }
@@ -129,18 +122,13 @@ async fn ids_by_position_do_not_repeat_after_the_log_was_cut() {
     let mut node = Node::single("");
     let (mut broker, database) = (start_at(node.port).await, prepared().await);
     broker.config.set("session.timeout.ms", "120000");
-    let log = node::log_file(node.folder.path(), &broker.topic(QUEUE), 0);
     broker.send_all(0, 0..20).await;
-    let size_of_twenty = std::fs::metadata(&log).unwrap().len();
+    let cut = Cut::at_end(&node, &broker);
     broker.send_all(0, 20..50).await;
 
     let script = async {
         broker.committed(0, 50).await;
-        // To a client, this looks like the election of a replica that has only 20 records.
-        node.kill();
-        let file = std::fs::File::options().write(true).open(&log).unwrap();
-        file.set_len(size_of_twenty).unwrap();
-        node.start();
+        elect_uncleanly(&mut node, [&cut]);
 
         let producer = broker.direct.create().unwrap();
         for id in 50..90 {

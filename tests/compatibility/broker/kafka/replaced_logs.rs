@@ -2,7 +2,10 @@
 
 use chrono::{TimeDelta, Utc};
 
-use super::*;
+use super::{
+    forgotten::{HALT, OLD_MINUTES},
+    *,
+};
 
 /// A part of the warning that a log is read again.
 pub(super) const REWIND: &str = "was cut or replaced";
@@ -44,14 +47,28 @@ pub(super) async fn commit_with(broker: &Kafka, offset: i64, metadata: &str) {
     .await;
 }
 
-/// Waits until the group has committed a mark with this offset and position in partition 0.
-pub(super) async fn marked(broker: &Kafka, offset: i64, position: i64) {
-    let ending = format!(" {offset} {position}");
-    eventually(&format!("a mark that ends with{ending}"), async || {
+/// The metadata of the group's offset in partition 0.
+pub(super) async fn metadata(broker: &Kafka) -> String {
+    eventually("the group's metadata", async || {
         let list = broker.offsets(&[(0, 0)]);
         let commits = broker.ask(|client| client.committed_offsets(list, PATIENCE));
-        let metadata = commits.await.ok()?.elements()[0].metadata().to_owned();
-        metadata.ends_with(&ending).then_some(())
+        Some(commits.await.ok()?.elements()[0].metadata().to_owned())
+    })
+    .await
+}
+
+/// The position in partition 0, its mark's anchor, and the time and the offset of both its facts.
+pub(super) async fn mark(broker: &Kafka) -> Option<[i64; 6]> {
+    let metadata = metadata(broker).await;
+    let numbers = metadata.split(' ').filter_map(|word| word.parse().ok());
+    numbers.collect::<Vec<i64>>().try_into().ok()
+}
+
+/// Waits until the group has committed a mark with this offset and position in partition 0.
+async fn marked(broker: &Kafka, offset: i64, position: i64) {
+    eventually(&format!("a mark of {offset} at {position}"), async || {
+        let [committed, .., seen] = mark(broker).await?;
+        ((seen, committed) == (offset, position)).then_some(())
     })
     .await;
 }
@@ -124,53 +141,75 @@ async fn a_member_that_stops_commits_a_mark_that_covers_its_last_record() {
     marked(&broker, 2, 2).await;
 }
 
-/// Later versions must still understand the marks of these formats, so do not change those here.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_committed_mark_moves_the_start_only_backwards_and_other_metadata_is_ignored() {
-    let check = async |(committed, metadata, expected)| {
+    let marked_ms = in_minutes(-5);
+    let check = async |(committed, metadata, expected): (i64, &str, i64)| {
         let broker = start().await;
-        // The records are from 2023.
-        broker.configure(QUEUE, &[("retention.ms", "-1")]).await;
-        broker.send_stamped(0..10, 1_699_990_000_000).await;
-        broker.send_stamped(10..20, 1_699_999_999_000).await;
-        broker.send_stamped(20..40, 1_700_000_001_000).await;
-        commit_with(&broker, committed, metadata).await;
+        broker.send_stamped(0..10, in_minutes(-180)).await;
+        broker.send_stamped(10..20, marked_ms - 1_000).await;
+        broker.send_stamped(20..40, marked_ms + 1_000).await;
+        commit_with(
+            &broker,
+            committed,
+            &metadata.replace('T', &marked_ms.to_string()),
+        )
+        .await;
         assert_eq!(first_offset(&broker).await, Some(expected), "{metadata}");
         assert_eq!(count_warnings(&["outside the log", &broker.prefix]), 0);
     };
     let cases = [
-        (30, "inboxd:2 1700000000000 10 20 10", 30), // sound
-        (30, "inboxd:2 1700000000000 10 30 30", 10), // cut, and filled again
-        (50, "inboxd:2 1700000000000 10 50 50", 10), // cut, and still shorter
-        (30, "inboxd:2 1700000000000 10 30 7", 7),   // cut during a backlog
-        (5, "inboxd:2 1700000000000 10 30 30", 5),   // moved back by a tool that keeps the metadata
-        (30, "inboxd:2 1700000000000 12 30 30", 0),  // replaced
-        (30, "inboxd:2 1800000000000 45 50 50", 0),  // replaced by much older records
-        (30, "inboxd:1 1700000000000 20 10", 30),    // sound
-        (30, "inboxd:1 1700000000000 30 30", 0),     // cut or replaced
-        (30, "inboxd:3 1700000000000 10 30 30", 30),
-        (30, "inboxd:2 1700000000000 30 30", 30),
-        (30, "inboxd:1 1700000000000 30 30 30", 30),
-        (30, "inboxd:1 1700000000000 30 -1", 30),
+        (30, "inboxd:3 30 reading 10 T 20 T 20", 30), // sound
+        (30, "inboxd:3 30 reading 10 T 30 T 30", 10), // cut, and filled again
+        (50, "inboxd:3 50 reading 10 T 50 T 50", 10), // cut, and still shorter
+        (7, "inboxd:3 7 reading 10 T 7 T 30", 7),     // cut during a backlog
+        (30, "inboxd:3 30 suspended 25 10 T 20 T 20", 10), // stopped before its check
+        (30, "inboxd:3 30 reading 0 T 30 T 30", 0),   // a young log was replaced
+        (30, "inboxd:3 35 reading 10 T 35 T 35", 30), // copied to another offset
+        (30, "inboxd:2 T 10 30 30", 30),              // committed by 0.14
+        (30, "inboxd:1 T 30 30", 30),
         (30, "AgAAAYvP5WgA", 30),
     ];
     futures_util::future::join_all(cases.map(check)).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn transactions_and_an_offset_beyond_an_open_one_cause_no_rewind() {
+    let (broker, database) = (start().await, prepared().await);
+    broker.send_stamped(0..10, in_minutes(OLD_MINUTES)).await;
+    let open = broker.send_in_transaction(0, 10..20).await;
+    broker.send_stamped(20..30, in_minutes(-10)).await;
+    broker.commit(&[(0, 25)]).await;
+
+    let member = Child::member(&broker, &database);
+    member.reports("Working").await;
+    open.commit_transaction(PATIENCE).unwrap();
+    marked(&broker, 31, 31).await;
+    let aborted = broker.send_in_transaction(0, 30..40).await;
+    aborted.abort_transaction(PATIENCE).unwrap();
+    broker.send_stamped(40..50, in_minutes(-10)).await;
+    marked(&broker, 52, 52).await;
+
+    assert_worked_once_in_order(&database, 15).await;
+    assert!(!member.output().contains(REWIND) && !member.output().contains(HALT));
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn old_and_future_timestamps_deleted_records_and_a_reset_cause_no_rewind() {
     let (broker, database) = (start().await, prepared().await);
     let member = Child::member(&broker, &database);
-    // The mark stays at the first record from the future until that record is deleted.
+    // The mark stays at the first record from the future, until a member has received none.
     for (first, minutes, mark) in [(0, -1, 10), (10, -600, 20), (20, 50, 20), (30, -1, 20)] {
         let end = first + 10;
         broker.send_stamped(first..end, in_minutes(minutes)).await;
         marked(&broker, mark, end as i64).await;
     }
     broker.delete_records(0, 32).await;
-    marked(&broker, 40, 40).await;
     assert!(!member.output().contains(REWIND));
     member.terminate().await;
+    let source = connected(broker.source().await).await;
+    marked(&broker, 40, 40).await;
+    source.close().await;
 
     broker.send_stamped(40..50, in_minutes(0)).await;
     for offset in [45, 35] {
