@@ -67,6 +67,12 @@ impl Bookmark {
         format!("{FORMAT} {offset} {state}{mark}")
     }
 
+    /// The time just after the newest record that this member or an earlier one has received.
+    pub(super) fn read_until_ms(&self) -> Option<i64> {
+        let received = self.newest_ms.map(|newest| newest.max(0) + 1);
+        received.or(self.mark.map(|mark| mark.read.time_ms))
+    }
+
     /// Follows the consumer's progress.
     pub(super) fn advance_to(&mut self, offset: i64) {
         if self.state == State::Reading {

@@ -45,7 +45,7 @@ pub(super) struct Group {
     pub(super) bookmarks: Bookmarks,
     pub(super) outages: Outages,
     pub(super) inspector: Arc<Inspector>,
-    settings: Settings,
+    pub(super) settings: Settings,
     /// Whether a partition was assigned whose committed offset could not be read.
     lacks_bookmarks: AtomicBool,
     /// The text of librdkafka's latest error, saved here because `poll` returns only an error code.
@@ -99,6 +99,18 @@ impl Group {
             &self.bookmarks,
             REQUEST_TIMEOUT,
         )
+    }
+
+    /// With `auto.offset.reset = error`, librdkafka does not say which offset is outside its log.
+    pub(super) fn suspend_beyond_ends(&self) {
+        let ends = self.check_logs().unwrap_or_default();
+        for (partition, bookmark) in lock(&self.bookmarks).iter_mut() {
+            if let Some(Ok(end)) = ends.get(partition)
+                && bookmark.position > Some(*end)
+            {
+                bookmark.suspend(*end);
+            }
+        }
     }
 
     /// Makes the marks cover the last records. The bookmarks are taken away meanwhile, or an

@@ -23,6 +23,9 @@ use super::{
 };
 use crate::{clock, consumer::lock};
 
+/// A timestamp that is further ahead than this says nothing about the age of its record.
+const MAX_CLOCK_SKEW_MS: i64 = 60 * 1_000;
+
 /// Compares each mark with its log, and returns the ends of the logs.
 ///
 /// 1. A mark that the log agrees with moves up.
@@ -145,23 +148,15 @@ impl Check<'_> {
         ends: &Offsets,
         now_ms: i64,
     ) -> KafkaResult<HashMap<Partition, Mark>> {
-        let read_ms = |bookmark: &Bookmark| {
-            let received = bookmark.newest_ms.map(|newest| newest + 1);
-            let marked = bookmark.mark.map(|mark| mark.read.time_ms);
-            received.or(marked).unwrap_or(now_ms).min(now_ms).max(0)
-        };
-        let first = self.first_offsets(before, |_| 0)?;
+        let read_ms = |bookmark: &Bookmark| bookmark.read_until_ms().unwrap_or(now_ms).min(now_ms);
+        let credible = self.credible_ends(before, ends, now_ms)?;
         let anchors = self.first_offsets(before, |each| read_ms(each) - ANCHOR_AGE_MS)?;
         let read = self.first_offsets(before, read_ms)?;
         let seen = self.first_offsets(before, |_| now_ms)?;
 
         let mark = |(partition, bookmark): (&Partition, &Bookmark)| {
-            // After DeleteRecords, Kafka can wrongly answer that it has no record since a time. It
-            // does so for any time if a whole segment awaits its removal, and otherwise until the
-            // time of a deleted record.
-            let is_credible = first.contains_key(partition) && bookmark.newest_ms < Some(now_ms);
-            let end = is_credible.then_some(ends[partition]);
-            let offset = |found: &Offsets| found.get(partition).copied().or(end);
+            let offset =
+                |found: &Offsets| found.get(partition).or(credible.get(partition)).copied();
             let mark = Mark {
                 read: Fact {
                     time_ms: read_ms(bookmark),
@@ -176,6 +171,31 @@ impl Check<'_> {
             Some((partition.clone(), mark))
         };
         Ok(before.iter().filter_map(mark).collect())
+    }
+
+    /// Returns the ends that can stand for Kafka's answer that it has no record since a time.
+    ///
+    /// That answer can be wrong once DeleteRecords has passed a later record. So Kafka must find the
+    /// newest record that we know of, or else any record, unless the log is empty. The answer is
+    /// also doubted while we know of a record from the future.
+    fn credible_ends(
+        &self,
+        before: &Snapshot,
+        ends: &Offsets,
+        now_ms: i64,
+    ) -> KafkaResult<Offsets> {
+        let found = self.first_offsets(before, |each| each.read_until_ms().unwrap_or(0) - 1)?;
+        let is_unknown =
+            |each: &&Partition| before[*each].mark.is_none() && !found.contains_key(each);
+        let unknown = before.keys().filter(is_unknown);
+        let beginnings = log_ends::ask(self.inspector, unknown, Offset::Beginning, self.timeout)?;
+
+        let mut credible = ends.clone();
+        credible.retain(|partition, end| match beginnings.get(partition) {
+            Some(oldest) => oldest.as_ref().is_ok_and(|oldest| oldest == end),
+            None => found.contains_key(partition) && before[partition].newest_ms < Some(now_ms),
+        });
+        Ok(credible)
     }
 
     /// Describes the logs that contradict their marks, and those of the suspended partitions.
@@ -202,7 +222,7 @@ impl Check<'_> {
             cut.is_some() || bookmark.state != State::Reading
         });
         let anchors = self.first_offsets(&doubtful, |each| read_ms(each) - ANCHOR_AGE_MS)?;
-        let present = self.first_offsets(&doubtful, |_| now_ms)?;
+        let future = self.first_offsets(&doubtful, |_| now_ms + MAX_CLOCK_SKEW_MS)?;
         let beginnings = log_ends::ask(
             self.inspector,
             doubtful.keys(),
@@ -218,7 +238,7 @@ impl Check<'_> {
                 at_anchor: or_end(&anchors, &partition),
                 at_read: or_end(&read, &partition),
                 at_seen: or_end(&seen, &partition),
-                at_now: or_end(&present, &partition),
+                first_from_future: future.get(&partition).copied(),
             };
             logs.insert(partition, log);
         }

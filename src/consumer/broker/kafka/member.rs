@@ -10,7 +10,7 @@ use std::{
 use rdkafka::{
     Offset, TopicPartitionList,
     consumer::Consumer,
-    error::{KafkaError, KafkaResult},
+    error::{KafkaError, KafkaResult, RDKafkaErrorCode as Code},
 };
 use tokio::sync::{mpsc, oneshot};
 
@@ -237,6 +237,9 @@ impl Poller {
     /// Passes a transient error to the consumer, and returns a permanent one.
     fn handle_error(&mut self, error: &KafkaError) -> Result<(), SourceError> {
         let reason = self.client.context().take_error_text();
+        if error.rdkafka_error_code() == Some(Code::AutoOffsetReset) {
+            self.client.context().suspend_beyond_ends();
+        }
         match errors::consequence_of(error, &reason) {
             Consequence::Continue => {
                 tracing::warn!(%error, reason, "the Kafka client reported an error, and continues");
@@ -305,8 +308,9 @@ impl Poller {
         let group = self.client.context();
         let mut bookmarks = lock(&group.bookmarks);
         let bookmark = bookmarks.get_mut(partition)?;
-        // librdkafka goes back silently if the leader epochs show where a log was cut.
-        if Some(offset) < bookmark.position {
+        // This shows a reset to the beginning without the text of its warning. But a group that
+        // starts at the end can have a later one as its position than librdkafka has found.
+        if Some(offset) < bookmark.position && !group.settings.starts_at_end() {
             bookmark.suspend(offset);
         }
         if bookmark.state != State::Reading {
@@ -319,6 +323,7 @@ impl Poller {
             // The group's offset may be missing, and the partition's next owner could then skip
             // records that are still in progress here.
             Place::First => bookmark.needs_commit = true,
+            // librdkafka goes back silently if the leader epochs show where a log was cut.
             Place::Truncated => {
                 bookmark.suspend(offset);
                 return None;

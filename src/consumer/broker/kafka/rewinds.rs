@@ -32,7 +32,7 @@ pub(super) struct Log {
     pub(super) at_anchor: i64,
     pub(super) at_read: i64,
     pub(super) at_seen: i64,
-    pub(super) at_now: i64,
+    pub(super) first_from_future: Option<i64>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -93,8 +93,9 @@ pub(super) fn decide(facts: &Facts) -> Decision {
     };
     let start = sound_until.min(cut).max(log.oldest);
 
-    let repeats_records = start < cut.min(facts.checked_position);
-    if repeats_records && (was_read_over(MAX_REPEAT_AGE_MS) || log.at_now <= start) {
+    let is_repeated = |offset: i64| start.max(offset) < facts.checked_position;
+    let repeats_old = start < cut && is_repeated(start) && was_read_over(MAX_REPEAT_AGE_MS);
+    if repeats_old || log.first_from_future.is_some_and(is_repeated) {
         return Decision::HaltAt(cut);
     }
     Decision::RewindTo(start)
@@ -186,7 +187,8 @@ mod tests {
                     at_anchor: first_offset(self.after, anchor.time_ms),
                     at_read: first_offset(self.after, read.time_ms),
                     at_seen: first_offset(self.after, seen.time_ms),
-                    at_now: first_offset(self.after, NOW + 1),
+                    first_from_future: Some(first_offset(self.after, NOW + 1))
+                        .filter(|offset| *offset < first_offset(self.after, i64::MAX)),
                 },
                 now_ms: NOW,
                 starts_at_end: false,
@@ -199,7 +201,7 @@ mod tests {
 
     #[test]
     fn a_log_is_read_again_from_where_it_is_sound_unless_that_could_skip_or_repeat_work() {
-        let cases: [(&str, Records, Records, Decision); 13] = [
+        let cases: [(&str, Records, Records, Decision); 14] = [
             ("cut", RECENT, CUT, RewindTo(1_000)),
             (
                 "cut and refilled",
@@ -236,6 +238,12 @@ mod tests {
                 RECENT,
                 &[(900, OLD.1)],
                 HaltAt(900),
+            ),
+            (
+                "dated ahead",
+                &[(100, 30), (900, -DAYS_3)],
+                &[(100, 30), (890, -DAYS_3)],
+                HaltAt(990),
             ),
             ("new topic", RECENT, &[(2_000, 0)], RewindTo(0)),
             ("new and empty", RECENT, &[], RewindTo(0)),

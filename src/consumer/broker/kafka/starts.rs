@@ -50,10 +50,15 @@ pub(super) fn choose<C: ConsumerContext>(
 
     let mut bookmarks = log_checks::check_alone(inspector, settings, bookmarks, REQUEST_TIMEOUT);
     for (partition, bookmark) in &mut bookmarks {
-        if let Some(position) = bookmark.position
-            && let Some(mut start) = assigned.find_partition(&partition.topic, partition.number)
+        let start = match bookmark.state {
+            // Nothing is read there, and a position outside the log could end the run.
+            State::Halted { .. } => Some(Offset::End),
+            _ => bookmark.position.map(Offset::Offset),
+        };
+        if let Some(start) = start
+            && let Some(mut element) = assigned.find_partition(&partition.topic, partition.number)
         {
-            start.set_offset(Offset::Offset(position))?;
+            element.set_offset(start)?;
         }
         if bookmark.state == State::Moved {
             bookmark.state = State::Reading;

@@ -90,13 +90,17 @@ async fn a_cut_after_a_restart_or_in_lagging_records_repeats_and_skips_nothing()
     let (cuts, groups): (Vec<_>, Vec<_>) = prepared.into_iter().unzip();
     elect_uncleanly(&mut node, &cuts);
 
+    let mut results = Vec::new();
     for (broker, database, member, minutes, refill) in groups {
         let end = 1_150 + refill;
         broker.send_stamped(1_150..end, in_minutes(minutes)).await;
         let member = member.unwrap_or_else(|| Child::member(&broker, &database));
-        assert_worked_once(&database, end - 1, end - 1_000).await;
+        broker.committed(0, 1_050 + refill as u64).await;
         member.reports("Working").await;
+        let rows = "select array[count(*), count(distinct id)] from work";
+        results.push(database.value::<Vec<i64>>(rows).await);
     }
+    assert_eq!(results, [[170; 2], [170; 2], [300; 2]]);
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -121,25 +125,62 @@ async fn a_mirror_with_other_offsets_continues_at_its_translated_offset() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn deleting_one_of_two_records_from_the_future_causes_no_rewind() {
-    let (broker, database) = (start().await, prepared().await);
-    // A later timestamp then begins another segment.
-    broker.configure(QUEUE, &[("segment.ms", "10")]).await;
-    broker.send_stamped(0..1, in_minutes(40)).await;
-    broker.send_stamped(1..2, in_minutes(50)).await;
-    broker.send_stamped(2..1_002, in_minutes(OLD_MINUTES)).await;
-    broker.commit(&[(0, 1_002)]).await;
+    // The first segment has a record from the future, and this many old ones.
+    let check = async |old: usize| {
+        let (broker, database) = (start().await, prepared().await);
+        // A later timestamp then begins another segment.
+        broker.configure(QUEUE, &[("segment.ms", "10")]).await;
+        broker.send_stamped(0..1, in_minutes(40)).await;
+        broker
+            .send_stamped(1..1 + old, in_minutes(OLD_MINUTES))
+            .await;
+        broker.send_stamped(1 + old..2 + old, in_minutes(50)).await;
+        broker
+            .send_stamped(2 + old..1_002, in_minutes(OLD_MINUTES))
+            .await;
+        broker.commit(&[(0, 1_002)]).await;
+        consume_until(&broker, &database, 1_002).await;
 
-    // Until Kafka removes the first segment, it finds no record for any time.
-    broker.delete_records(0, 1).await;
-    let mut output = consume_until(&broker, &database, 1_002).await;
-    let segment = node::log_file(&SHARED.folder, &broker.topic(QUEUE), 0);
-    let is_removed = async || (!segment.exists()).then_some(());
-    eventually("the removal of a segment", is_removed).await;
+        // Until Kafka removes the first segment, it does not find the second record by its time.
+        broker.delete_records(0, 1).await;
+        let mut output = consume_until(&broker, &database, 1_002).await;
+        broker.delete_records(0, 1 + old as i64).await;
+        let segment = node::log_file(&SHARED.folder, &broker.topic(QUEUE), 0);
+        let is_removed = async || (!segment.exists()).then_some(());
+        eventually("the removal of a segment", is_removed).await;
 
-    broker.send_stamped(1_002..1_003, in_minutes(0)).await;
-    output += &consume_until(&broker, &database, 1_003).await;
-    assert_worked_once(&database, 1_002, 1).await;
-    assert!(!output.contains(REWIND));
+        broker.send_stamped(1_002..1_003, in_minutes(0)).await;
+        output += &consume_until(&broker, &database, 1_003).await;
+        assert_worked_once(&database, 1_002, 1).await;
+        assert!(!output.contains(REWIND));
+    };
+    tokio::join!(check(0), check(9));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn without_a_reset_policy_an_offset_beyond_the_end_ends_the_run_and_is_still_halted() {
+    let mut broker = start().await;
+    broker.config.set("auto.offset.reset", "error");
+    let database = forgotten_records(&broker).await;
+    broker.commit(&[(0, 1_010), (1, 0), (2, 0)]).await;
+    assert!(!Child::member(&broker, &database).ended().await.success());
+
+    let member = Child::member(&broker, &database);
+    member.reports(HALT).await;
+    broker.send_all(1, 2_000..2_001).await;
+    assert_worked_once(&database, 2_000, 1).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_log_that_retention_has_emptied_is_marked_too() {
+    let (emptied, replaced) = (start().await, start().await);
+    let database = forgotten_records(&emptied).await;
+    emptied.delete_records(0, 1_000).await;
+    consume_until(&emptied, &database, 1_000).await;
+
+    replaced.send_stamped(0..1_001, in_minutes(0)).await;
+    commit_with(&replaced, 1_000, &metadata(&emptied).await).await;
+    assert_eq!(replaced_logs::first_offset(&replaced).await, Some(0));
 }
 
 #[tokio::test(flavor = "multi_thread")]
