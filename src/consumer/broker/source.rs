@@ -1,6 +1,6 @@
 //! The interface between the consumer and a broker.
 
-use super::{delivery::RawDelivery, health::Health, retrying::delivery_limit::DeliveryLimit};
+use super::{delivery::RawDelivery, health::Health, retrying::quorum_queue_limits::DeliveryLimit};
 use crate::consumer::BoxError;
 
 /// A connection to a broker, from which a [`Consumer`](super::Consumer) receives messages. To

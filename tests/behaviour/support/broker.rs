@@ -195,7 +195,7 @@ pub(crate) async fn dead_letter(dead: &mut impl Source) -> RawDelivery {
     let next = async {
         loop {
             match dead.next().await {
-                Err(SourceError::Transient(_)) => dead.connect(Demand::default()).await.unwrap(),
+                Err(SourceError::Transient(_)) => drop(dead.connect(Demand::default()).await),
                 result => return result.unwrap().unwrap(),
             }
         }

@@ -39,6 +39,7 @@ struct Route {
     expected: Option<&'static str>,
     planned_silence: Option<(Loss, ServerSide)>,
     replaced: Vec<(Vec<u8>, Vec<u8>)>,
+    replaced_in_requests: Vec<(Vec<u8>, Vec<u8>)>,
     requests: u64,
     answered_bytes: usize,
     connections: u64,
@@ -75,6 +76,7 @@ impl Proxy {
             expected: None,
             planned_silence: None,
             replaced: Vec::new(),
+            replaced_in_requests: Vec::new(),
             requests: 0,
             answered_bytes: 0,
             connections: 0,
@@ -141,6 +143,12 @@ impl Proxy {
     /// Replaces bytes in short answers by as many others, such as the server's own address.
     pub(crate) fn replace_in_answers(&self, old: Vec<u8>, new: Vec<u8>) {
         self.route.lock().unwrap().replaced.push((old, new));
+    }
+
+    /// Does the same in short requests.
+    pub(crate) fn replace_in_requests(&self, old: Vec<u8>, new: Vec<u8>) {
+        let mut route = self.route.lock().unwrap();
+        route.replaced_in_requests.push((old, new));
     }
 
     /// How many requests have passed. Those that a client has sent together count as one.
@@ -219,6 +227,10 @@ async fn forward(
         let mut buffer = vec![0; 65_536];
         while let Ok(length @ 1..) = from_client.read(&mut buffer).await {
             route.lock().unwrap().requests += 1;
+            replace(
+                &mut buffer[..length],
+                &route.lock().unwrap().replaced_in_requests,
+            );
             let is_sent =
                 |text: &mut &str| String::from_utf8_lossy(&buffer[..length]).contains(*text);
             route.lock().unwrap().expected.take_if(is_sent);
@@ -243,11 +255,7 @@ async fn forward(
         let mut buffer = vec![0; 65_536];
         while let Ok(length @ 1..) = from_server.read(&mut buffer).await {
             route.lock().unwrap().answered_bytes += length;
-            for (old, new) in &route.lock().unwrap().replaced {
-                while let Some(at) = buffer[..length].windows(old.len()).position(|at| at == old) {
-                    buffer[at..at + new.len()].copy_from_slice(new);
-                }
-            }
+            replace(&mut buffer[..length], &route.lock().unwrap().replaced);
             // An answer that arrives while the connection is being cut must not get through either.
             let muted = *current.borrow() != Mode::Forward || is_silent.load(Ordering::SeqCst);
             if !muted && to_client.write_all(&buffer[..length]).await.is_err() {
@@ -259,5 +267,13 @@ async fn forward(
         server_side = requests => server_side,
         () = answers => None,
         _ = mode.wait_for(|mode| *mode == Mode::Cut) => None,
+    }
+}
+
+fn replace(bytes: &mut [u8], replacements: &[(Vec<u8>, Vec<u8>)]) {
+    for (old, new) in replacements {
+        while let Some(at) = bytes.windows(old.len()).position(|at| at == old) {
+            bytes[at..at + new.len()].copy_from_slice(new);
+        }
     }
 }

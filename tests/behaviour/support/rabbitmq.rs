@@ -17,6 +17,7 @@ pub(crate) struct Node {
     pub(crate) port: u16,
     pub(crate) tls_port: u16,
     pub(crate) folder: PathBuf,
+    mapper_port: u16,
     _processes: [Process; 2],
 }
 
@@ -76,8 +77,26 @@ pub(crate) fn node() -> &'static Node {
             port,
             tls_port,
             folder: path,
+            mapper_port: mapper,
             _processes: [Process::start(&mut command, folder, port), mapping],
         }
     };
     NODE.get_or_init(start)
+}
+
+/// Evaluates Erlang expressions in the node, for what AMQP cannot do.
+pub(crate) async fn evaluate(expressions: String) {
+    let node = node();
+    let output = tokio::process::Command::new(format!("{PREFIX}/lib/rabbitmq/sbin/rabbitmqctl"))
+        .args(["--node", &format!("inboxd-{}@localhost", node.port)])
+        .args(["eval", &expressions])
+        .env("PATH", format!("{PREFIX}/bin:/usr/bin:/bin"))
+        .env("HOME", &node.folder)
+        .env(
+            "RABBITMQ_CTL_ERL_ARGS",
+            "+S 1:1 +sbwt none -dist_listen false",
+        )
+        .env("ERL_EPMD_PORT", node.mapper_port.to_string())
+        .output();
+    succeeded(output.await.unwrap());
 }

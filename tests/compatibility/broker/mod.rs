@@ -74,6 +74,14 @@ trait Broker {
     }
 }
 
+/// Runs the consumer for two minutes, in which its status must not change from `Working`.
+#[cfg(any(feature = "nats", feature = "rabbitmq"))]
+async fn stays_working(consumer: Consumer, source: impl Source) {
+    let health = consumer.health();
+    let watch = never_pauses(&health, Duration::from_secs(120));
+    consumer.run(source, watch, work).await.unwrap();
+}
+
 fn set_reachable(proxy: &Proxy, is_reachable: bool) {
     if is_reachable {
         proxy.restore()

@@ -2,7 +2,9 @@
 
 mod dead_letters;
 mod example;
+mod harms;
 mod position;
+mod stalls;
 
 use std::{path::Path, process::Command};
 
@@ -10,11 +12,15 @@ use async_nats::{
     HeaderMap,
     jetstream::{self, consumer::pull, stream},
 };
-use inboxd::consumer::broker::NatsSource;
+use inboxd::consumer::broker::{NatsReceipt, NatsSource, Received};
+use serde_json::{Value, json};
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
 
 use super::{throughput::ByHand, *};
 use crate::support::{Process, free_port};
+
+/// A server with the features that Debian's lacks, such as the pause of a consumer.
+const NEWEST: &str = "/var/tmp/inboxd-nats/bin/nats-server";
 
 struct Nats {
     _server: Process,
@@ -30,27 +36,25 @@ async fn start() -> Nats {
 }
 
 async fn start_with(ack_wait: Duration) -> Nats {
+    start_program(&usual_program(), "port: -1", ack_wait).await
+}
+
+async fn start_newest() -> Nats {
+    start_program(NEWEST, "port: -1", 10 * PATIENCE).await
+}
+
+/// `settings` is the text of a configuration file. The command line overrides its port.
+async fn start_program(program: &str, settings: &str, ack_wait: Duration) -> Nats {
     let port = free_port();
     let folder = tempfile::tempdir().unwrap();
-    let server = Process::start(&mut server_command(port, folder.path()), folder, port);
+    let file = folder.path().join("nats.conf");
+    std::fs::write(&file, settings).unwrap();
+    let mut command = server_command(program, port, folder.path());
+    let server = Process::start(command.arg("-c").arg(file), folder, port);
     let mut context = connect(port).await;
     context.set_timeout(PATIENCE);
     for name in [QUEUE, DEAD_LETTERS] {
-        let config = stream::Config {
-            name: name.to_owned(),
-            subjects: vec![name.to_owned(), format!("{name}.>")],
-            duplicate_window: Duration::from_millis(100),
-            ..Default::default()
-        };
-        let stream = context.create_stream(config).await.unwrap();
-        let config = pull::Config {
-            durable_name: Some("worker".to_owned()),
-            ack_wait,
-            // New messages can overtake those that a killed consumer has left.
-            max_ack_pending: 5_000,
-            ..Default::default()
-        };
-        stream.create_consumer(config).await.unwrap();
+        create_stream(&context, name, ack_wait).await;
     }
     let proxy = Proxy::start(port).await;
     Nats {
@@ -61,8 +65,30 @@ async fn start_with(ack_wait: Duration) -> Nats {
     }
 }
 
-fn server_command(port: u16, store: &Path) -> Command {
-    let program = std::env::var("INBOXD_TEST_NATS").unwrap_or("/usr/sbin/nats-server".into());
+/// Creates a stream with the consumer "worker".
+async fn create_stream(context: &jetstream::Context, name: &str, ack_wait: Duration) {
+    let config = stream::Config {
+        name: name.to_owned(),
+        subjects: vec![name.to_owned(), format!("{name}.>")],
+        duplicate_window: Duration::from_millis(100),
+        ..Default::default()
+    };
+    let stream = context.create_stream(config).await.unwrap();
+    let config = pull::Config {
+        durable_name: Some("worker".to_owned()),
+        ack_wait,
+        // New messages can overtake those that a killed consumer has left.
+        max_ack_pending: 5_000,
+        ..Default::default()
+    };
+    stream.create_consumer(config).await.unwrap();
+}
+
+fn usual_program() -> String {
+    std::env::var("INBOXD_TEST_NATS").unwrap_or("/usr/sbin/nats-server".into())
+}
+
+fn server_command(program: &str, port: u16, store: &Path) -> Command {
     let mut command = Command::new(program);
     command
         .args(["-a", "127.0.0.1", "-p", &port.to_string(), "-js", "-sd"])
@@ -75,7 +101,27 @@ async fn connect(port: u16) -> jetstream::Context {
     jetstream::new(options.connect(format!("127.0.0.1:{port}")).await.unwrap())
 }
 
+async fn first_message(source: &mut NatsSource) -> Received<NatsReceipt> {
+    let next = timeout(PATIENCE, source.next()).await.unwrap();
+    next.unwrap().unwrap()
+}
+
 impl Nats {
+    /// Sends a request to JetStream's API. The client's types lack the newer settings.
+    async fn request(&self, subject: &'static str, request: Value) {
+        let answer: Value = self.context.request(subject, &request).await.unwrap();
+        assert_eq!(answer.get("error"), None);
+    }
+
+    /// Creates the consumer of [`QUEUE`] again, with these settings.
+    async fn replace_consumer(&self, mut config: Value) {
+        let stream = self.context.get_stream(QUEUE).await.unwrap();
+        stream.delete_consumer("worker").await.unwrap();
+        config["ack_policy"] = json!("explicit");
+        let request = json!({ "stream_name": QUEUE, "config": config });
+        self.request("CONSUMER.CREATE.orders.worker", request).await;
+    }
+
     /// Sends a message with a header that the client would refuse to send.
     async fn publish_with_city(&self, city: &[u8]) {
         let header = &[b"NATS/1.0\r\nevent-id: raw\r\ncity: ", city, b"\r\n\r\n"].concat()[..];

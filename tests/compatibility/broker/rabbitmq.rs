@@ -5,6 +5,7 @@ mod example;
 mod order;
 mod queue_types;
 mod rolling_restarts;
+mod stalls;
 
 use inboxd::consumer::broker::RabbitSource;
 use lapin::{
@@ -15,7 +16,7 @@ use lapin::{
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 use super::{throughput::ByHand, *};
-use crate::support::rabbitmq::node;
+use crate::support::rabbitmq::{evaluate, node};
 
 const DELIVERY_LIMIT: &str = "x-delivery-limit";
 

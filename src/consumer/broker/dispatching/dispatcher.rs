@@ -59,7 +59,7 @@ pub(crate) struct Dispatcher<'a, R> {
     acknowledging: Load,
     /// The most messages to hold: the prefetch, or the broker's own limit if that is lower.
     window: usize,
-    /// The most bytes to hold. Under a delivery limit, only the source's window bounds them.
+    /// The most bytes to hold. Under a queue's limit, only the source's window bounds them.
     window_bytes: usize,
     /// The number of attempts in progress.
     running: usize,

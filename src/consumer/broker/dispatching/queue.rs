@@ -15,8 +15,8 @@ use crate::consumer::{
     broker::{
         delivery::RawDelivery,
         retrying::{
-            delivery_limit::DeliveryLimit,
             pause::{Attempt, FailedMessage, Identity},
+            quorum_queue_limits::DeliveryLimit,
             retry_limits::History,
         },
         source::{Receipt, Received},

@@ -2,7 +2,8 @@
 
 use std::time::SystemTime;
 
-use async_nats::{HeaderMap, HeaderValue, jetstream::message::StreamMessage};
+use async_nats::{HeaderMap, HeaderName, HeaderValue, jetstream::message::StreamMessage};
+use base64::prelude::{BASE64_STANDARD, Engine};
 
 use crate::consumer::{BoxError, MessageId, broker::delivery::RawDelivery};
 
@@ -31,6 +32,23 @@ pub(super) fn to_delivery(message: StreamMessage, position: String) -> RawDelive
     delivery.timestamp = Some(SystemTime::from(message.time).into());
     delivery.position = Some(position);
     delivery
+}
+
+/// Decodes the headers of a message that was read directly from the stream. async-nats would keep
+/// only the last value of each name, unlike in a message that is delivered.
+pub(super) fn decode_stored(encoded: &str) -> Result<HeaderMap, BoxError> {
+    let text = String::from_utf8(BASE64_STANDARD.decode(encoded)?)?;
+    let unfolded = text.replace("\r\n ", " ").replace("\r\n\t", "\t");
+    let mut headers = HeaderMap::new();
+    // The first line has the protocol's version.
+    for (name, value) in unfolded
+        .lines()
+        .skip(1)
+        .filter_map(|line| line.split_once(':'))
+    {
+        headers.append(name.parse::<HeaderName>()?, value.trim().to_owned());
+    }
+    Ok(headers)
 }
 
 /// The headers of a delivery's dead letter. `id` is the same for each copy of that dead letter.

@@ -1,10 +1,12 @@
 //! NATS JetStream: a durable pull consumer with explicit acknowledgements.
 
+mod consumer_settings;
 mod dead_letters;
 mod headers;
 mod order;
 mod outstanding;
 mod pull;
+mod question;
 mod stored;
 mod subjects;
 
@@ -15,18 +17,21 @@ use std::{
 
 use async_nats::jetstream::{
     self, ErrorCode,
-    consumer::{AckPolicy, Config, PullConsumer},
+    consumer::{Config, PullConsumer},
     context::{ConsumerInfoErrorKind, GetStreamByNameErrorKind, GetStreamErrorKind},
     message::StreamMessage,
     stream::Stream,
 };
+use tokio_util::task::AbortOnDropHandle;
 
 use self::{
     dead_letters::DeadLetters, order::Order, outstanding::Outstanding, pull::Puller,
-    stored::StoredMessages,
+    question::ConsumerQuestion, stored::StoredMessages,
 };
 use super::{
     delivery::RawDelivery,
+    health::Health,
+    receiving::stalls::Stalls,
     source::{Demand, Receipt, Received, Source, SourceError},
 };
 use crate::consumer::BoxError;
@@ -34,8 +39,9 @@ use crate::consumer::BoxError;
 /// A source that receives the messages of a NATS JetStream stream through a pull consumer.
 ///
 /// To prevent redeliveries, the source marks its unacknowledged messages as in progress three times
-/// in each `ack_wait` period. It refuses to use a JetStream consumer that has `max_deliver` set,
-/// because each restart of the process counts towards that limit.
+/// in each `ack_wait` period. It refuses a JetStream consumer that could lose messages: one that is
+/// not durable, or that has `headers_only` or `max_deliver` set. Each restart of the process would
+/// count towards `max_deliver`.
 ///
 /// If several processes share the JetStream consumer, set its `max_ack_pending` to at least the sum
 /// of their [prefetches](super::Consumer::with_prefetch). Otherwise, messages that wait for a retry
@@ -43,8 +49,9 @@ use crate::consumer::BoxError;
 /// logs nothing.
 ///
 /// The `async-nats` client drops its connection when it receives a header that is not valid UTF-8,
-/// and [`Consumer::run`](super::Consumer::run) then returns an error. Each time that the source
-/// connects, it searches the unacknowledged messages for such a header. If it finds one, its error
+/// or a message with headers whose subject contains a Unicode space.
+/// [`Consumer::run`](super::Consumer::run) then returns an error. Each time that the source
+/// connects, it searches the unacknowledged messages for such a message. If it finds one, its error
 /// gives the sequence number of the message that you must remove.
 ///
 /// # Examples
@@ -99,6 +106,7 @@ pub struct NatsSource {
     dead_letter_subject: String,
     /// The sequence number up to which all messages could be parsed.
     parsable_up_to: u64,
+    stalls: Arc<Stalls>,
     subscription: Option<Subscription>,
 }
 
@@ -106,6 +114,7 @@ struct Subscription {
     puller: Puller,
     order: Option<Order>,
     link: Arc<Link>,
+    _watch: AbortOnDropHandle<()>,
 }
 
 /// The part of a subscription that the receipts of its messages share.
@@ -141,6 +150,7 @@ impl NatsSource {
             consumer: consumer.into(),
             dead_letter_subject: dead_letter_subject.into(),
             parsable_up_to: 0,
+            stalls: Arc::default(),
             subscription: None,
         }
     }
@@ -168,7 +178,12 @@ impl NatsSource {
         };
 
         let window = pull::limit_or_max(info.config.max_ack_pending);
-        let puller = Puller::start(self.context.clone(), consumer, demand).await?;
+        let puller = Puller::start(self.context.clone(), consumer.clone(), demand).await?;
+        let question = ConsumerQuestion {
+            context: self.context.clone(),
+            consumer: info.clone(),
+            outstanding: Arc::clone(&puller.outstanding),
+        };
         let link = Arc::new(Link {
             outstanding: Arc::clone(&puller.outstanding),
             consumer: self.consumer.clone(),
@@ -179,6 +194,7 @@ impl NatsSource {
             puller,
             order,
             link,
+            _watch: self.stalls.watch(question),
         })
     }
 
@@ -224,23 +240,7 @@ impl NatsSource {
             _ => error.into(),
         })?;
 
-        if info.config.ack_policy != AckPolicy::Explicit || info.config.deliver_subject.is_some() {
-            let reason = format!(
-                "the JetStream consumer {name:?} must be a pull consumer with the ack policy \
-                 `explicit`"
-            );
-            return Err(SourceError::permanent(reason));
-        }
-        if info.config.max_deliver > 0 {
-            let reason = format!(
-                "the JetStream consumer {name:?} has max_deliver set to {}, which can lose \
-                 messages. Each restart of your process causes unacknowledged messages to be \
-                 delivered again, and JetStream stops delivering a message that has reached \
-                 max_deliver. Remove max_deliver from the JetStream consumer",
-                info.config.max_deliver
-            );
-            return Err(SourceError::permanent(reason));
-        }
+        consumer_settings::check(name, &info.config)?;
         Ok(stream.get_consumer(name).await?)
     }
 
@@ -293,6 +293,7 @@ impl Source for NatsSource {
     type Receipt = NatsReceipt;
 
     async fn connect(&mut self, demand: Demand) -> Result<(), SourceError> {
+        let has_failed = self.subscription.is_some();
         if let Some(lost) = self.subscription.take() {
             lost.puller.hand_back().await;
         }
@@ -304,7 +305,11 @@ impl Source for NatsSource {
         }
 
         let subscription = self.subscribe(demand).await?;
-        self.subscription = Some(subscription);
+        let subscription = self.subscription.insert(subscription);
+        // If the server refuses every pull request, the outage must not end with each connection.
+        if has_failed {
+            subscription.puller.wait_until_accepted().await?;
+        }
         Ok(())
     }
 
@@ -325,6 +330,11 @@ impl Source for NatsSource {
             return Err(SourceError::permanent(reason));
         }
 
+        // Redeliveries are no progress: they keep coming if the server refuses our acks.
+        if !fetched.is_redelivery {
+            self.stalls.record_message();
+        }
+
         let position = position_of(&self.stream, &fetched.message);
         let receipt = NatsReceipt {
             consumer_sequence: fetched.consumer_sequence,
@@ -340,6 +350,10 @@ impl Source for NatsSource {
         if let Some(subscription) = self.subscription {
             subscription.puller.hand_back().await;
         }
+    }
+
+    fn set_health(&mut self, health: Health) {
+        self.stalls = Stalls::new(health);
     }
 }
 

@@ -14,7 +14,11 @@ use async_nats::{Client, Subject, jetstream::AckKind};
 use tokio::{sync::Notify, time::timeout};
 use tokio_util::sync::CancellationToken;
 
-use crate::consumer::{BoxError, broker::source::Demand, lock};
+use crate::consumer::{
+    BoxError,
+    broker::{receiving::stalls::QUESTION_TIMEOUT, source::Demand},
+    lock,
+};
 
 /// How long to wait for acks to free prefetch space, before pulling a smaller batch than usual.
 const ROOM_TIMEOUT: Duration = Duration::from_millis(20);
@@ -28,6 +32,8 @@ pub(super) struct Outstanding {
     pub(super) revoked: CancellationToken,
     /// The messages by their consumer sequence number.
     messages: Mutex<BTreeMap<u64, Unacknowledged>>,
+    /// The ack subject of a recent message, until the server has confirmed something sent to it.
+    pub(super) unconfirmed: Mutex<Option<Subject>>,
     bytes: AtomicUsize,
     has_room: Notify,
     demand: Demand,
@@ -45,6 +51,7 @@ impl Outstanding {
             client,
             revoked: CancellationToken::new(),
             messages: Mutex::default(),
+            unconfirmed: Mutex::default(),
             bytes: AtomicUsize::new(0),
             has_room: Notify::new(),
             demand,
@@ -59,6 +66,10 @@ impl Outstanding {
 
     /// Stops tracking a message, and sends its ack without waiting for a confirmation.
     pub(super) async fn ack(&self, consumer_sequence: u64) -> Result<(), BoxError> {
+        // An ack names only a sequence number, which a recreated stream gives to another message.
+        if self.revoked.is_cancelled() {
+            return Err("the subscription that delivered the message has ended".into());
+        }
         let Some(message) = lock(&self.messages).remove(&consumer_sequence) else {
             return Err("the message has already been acknowledged".into());
         };
@@ -72,6 +83,22 @@ impl Outstanding {
             .publish(message.reply, AckKind::Ack.into())
             .await?;
         Ok(())
+    }
+
+    /// Whether the server receives our acks. It drops those that the user may not publish.
+    ///
+    /// The test is a sign of progress, which removes no message. It is not repeated after a
+    /// success, because it could keep a message whose ack was lost from being redelivered.
+    pub(super) async fn do_acks_arrive(&self) -> bool {
+        let Some(reply) = lock(&self.unconfirmed).clone() else {
+            return true;
+        };
+        let request = self.client.request(reply, AckKind::Progress.into());
+        let is_confirmed = matches!(timeout(QUESTION_TIMEOUT, request).await, Ok(Ok(_)));
+        if is_confirmed {
+            *lock(&self.unconfirmed) = None;
+        }
+        is_confirmed
     }
 
     /// Sends the same reply for each message. If one is lost, the server redelivers that message.

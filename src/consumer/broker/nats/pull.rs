@@ -20,10 +20,10 @@ use tokio::{
     sync::mpsc,
     time::{sleep, timeout},
 };
-use tokio_util::task::AbortOnDropHandle;
+use tokio_util::{sync::CancellationToken, task::AbortOnDropHandle};
 
 use super::outstanding::Outstanding;
-use crate::consumer::{BoxError, broker::source::Demand};
+use crate::consumer::{BoxError, broker::source::Demand, lock};
 
 /// How long a pull request waits at the NATS server for messages. It also delays a shutdown.
 const PULL_EXPIRES: Duration = Duration::from_secs(1);
@@ -49,6 +49,8 @@ pub(super) struct Fetched {
 pub(super) struct Puller {
     pub(super) outstanding: Arc<Outstanding>,
     messages: mpsc::UnboundedReceiver<Result<Fetched, BoxError>>,
+    /// Cancelled once the server has accepted a pull request.
+    accepted: CancellationToken,
     task: AbortOnDropHandle<()>,
 }
 
@@ -73,19 +75,31 @@ impl Puller {
             subscriber,
             outstanding: Arc::clone(&outstanding),
             messages: sender,
+            accepted: CancellationToken::new(),
             latest_consumer_sequence: 0,
             connects_at_start,
         };
         Ok(Self {
             outstanding,
             messages,
+            accepted: task.accepted.clone(),
             task: AbortOnDropHandle::new(tokio::spawn(task.run())),
         })
     }
 
+    /// Waits until the server has accepted a pull request. Fails if it refuses the first one.
+    pub(super) async fn wait_until_accepted(&mut self) -> Result<(), BoxError> {
+        let revoked = &self.outstanding.revoked;
+        match revoked.run_until_cancelled(self.accepted.cancelled()).await {
+            Some(()) => Ok(()),
+            None => self.next().await.map(drop),
+        }
+    }
+
     /// Waits for the next message. Fails with the error that has ended the task, if there was one.
     pub(super) async fn next(&mut self) -> Result<Fetched, BoxError> {
-        self.messages.recv().await.ok_or("not connected to NATS")?
+        let next = self.messages.recv().await;
+        next.ok_or("the subscription to the JetStream consumer has ended")?
     }
 
     /// Naks all unacknowledged messages. If that fails, NATS redelivers them after `ack_wait`.
@@ -106,6 +120,7 @@ struct Task {
     subscriber: Subscriber,
     outstanding: Arc<Outstanding>,
     messages: mpsc::UnboundedSender<Result<Fetched, BoxError>>,
+    accepted: CancellationToken,
     /// The consumer sequence number of the last message.
     latest_consumer_sequence: u64,
     /// How often the client had connected at the start. It reconnects without reporting an error.
@@ -189,6 +204,10 @@ impl Task {
                 return Err(reason.into());
             };
             if let Some(reply) = message.reply.clone() {
+                if received == 0 {
+                    self.accepted.cancel();
+                    *lock(&self.outstanding.unconfirmed) = Some(reply.clone());
+                }
                 self.track_and_forward(message, reply)?;
                 received += 1;
                 continue;
@@ -196,6 +215,7 @@ impl Task {
 
             // A message that cannot be acknowledged is the status of the request.
             if let Some(StatusCode::TIMEOUT | StatusCode::NOT_FOUND) = message.status {
+                self.accepted.cancel();
                 break;
             }
             // The status 503, "no responders", comes without a description.

@@ -10,6 +10,7 @@ use async_nats::jetstream::{
 use serde::{Deserialize, Serialize};
 use tokio::time::timeout;
 
+use super::headers;
 use crate::consumer::broker::source::SourceError;
 
 /// The time limit of a search for unparsable messages. The next connection continues the search.
@@ -109,18 +110,33 @@ impl StoredMessages {
     /// Converts a stored message. The error is permanent, and names the command that removes it.
     fn parse(&self, raw: RawMessage) -> Result<StreamMessage, SourceError> {
         let sequence = raw.sequence;
-        // The server's JSON has the replacement character in place of bytes that are not UTF-8.
-        if !raw.subject.contains(char::REPLACEMENT_CHARACTER)
-            && let Ok(message) = StreamMessage::try_from(raw)
-        {
+        if let Some(message) = parse_like_a_delivery(raw) {
             return Ok(message);
         }
 
         let stream = &self.stream;
         Err(SourceError::permanent(format!(
             "the NATS client cannot parse message {sequence} of the stream {stream:?}, for example \
-             because a header is not valid UTF-8; remove the message with \
-             `nats stream rmm {stream} {sequence}`"
+             because a header is not valid UTF-8, or its subject has a no-break space; remove the \
+             message with `nats stream rmm {stream} {sequence}`"
         )))
     }
+}
+
+/// Returns the message as the client would deliver it, or `None` if it would drop its connection.
+fn parse_like_a_delivery(raw: RawMessage) -> Option<StreamMessage> {
+    // The server's JSON has the replacement character in place of bytes that are not UTF-8.
+    if raw.subject.contains(char::REPLACEMENT_CHARACTER) {
+        return None;
+    }
+    let Some(encoded) = &raw.headers else {
+        return raw.try_into().ok();
+    };
+    // If a message has headers, the client takes any Unicode space for the end of the subject.
+    if raw.subject.split_whitespace().count() != 1 {
+        return None;
+    }
+    let headers = headers::decode_stored(encoded).ok()?;
+    let message = raw.try_into().ok()?;
+    Some(StreamMessage { headers, ..message })
 }

@@ -14,6 +14,7 @@ use lapin::{
 };
 use tokio::sync::Mutex;
 
+use super::hold_limit::Arrivals;
 use crate::consumer::BoxError;
 
 /// AMQP's reply code for an orderly close.
@@ -72,8 +73,10 @@ impl Address {
 /// The connections of one subscription. The source and the receipts of its messages share them.
 pub(super) struct Link {
     pub(super) address: Address,
-    connection: Connection,
+    pub(super) connection: Connection,
     channel: Channel,
+    /// Empty unless the consumer keeps an order.
+    pub(super) arrivals: Arrivals,
     /// A separate connection for copies. When RabbitMQ is short of memory it blocks connections
     /// that publish, which would also block our acknowledgements.
     publisher: Mutex<Option<Connection>>,
@@ -84,20 +87,13 @@ impl Link {
     pub(super) async fn open(address: Address) -> lapin::Result<Self> {
         let connection = address.connect().await?;
         let channel = connection.create_channel().await?;
-
-        let dead_letter_queue = address.dead_letter_queue.as_str().into();
-        let only_check = QueueDeclareOptions {
-            passive: true,
-            ..QueueDeclareOptions::default()
-        };
-        channel
-            .queue_declare(dead_letter_queue, only_check, FieldTable::default())
-            .await?;
+        count_consumers(&channel, &address.dead_letter_queue).await?;
 
         Ok(Self {
             address,
             connection,
             channel,
+            arrivals: Arrivals::default(),
             publisher: Mutex::new(None),
         })
     }
@@ -127,6 +123,7 @@ impl Link {
     }
 
     pub(super) async fn ack(&self, delivery_tag: u64) -> lapin::Result<()> {
+        self.arrivals.remove(delivery_tag);
         self.channel
             .basic_ack(delivery_tag, BasicAckOptions::default())
             .await
@@ -187,6 +184,16 @@ impl Link {
             .await?;
         Ok(channel)
     }
+}
+
+/// Returns how many consumers a queue has. Fails, and closes the channel, if the queue is missing.
+pub(super) async fn count_consumers(channel: &Channel, queue: &str) -> lapin::Result<u32> {
+    let only_check = QueueDeclareOptions {
+        passive: true,
+        ..QueueDeclareOptions::default()
+    };
+    let declaration = channel.queue_declare(queue.into(), only_check, FieldTable::default());
+    Ok(declaration.await?.consumer_count())
 }
 
 /// Leaves out the URI, which has the password.

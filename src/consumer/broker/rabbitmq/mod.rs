@@ -1,23 +1,29 @@
 //! Consumes from RabbitMQ (AMQP 0-9-1). Closing the connection requeues unacknowledged messages,
 //! and a quorum queue counts that against each of them.
 
+mod hold_limit;
 mod link;
 mod prefetch;
 mod properties;
+mod question;
 
 use std::{fmt, io, sync::Arc};
 
 use futures_util::{StreamExt, future::BoxFuture};
 use lapin::{BasicProperties, ErrorKind, message::Delivery as AmqpMessage, tcp::OwnedTLSConfig};
 use tokio::time::timeout;
+use tokio_util::task::AbortOnDropHandle;
 
 use self::{
     link::{Address, Link},
     prefetch::Prefetch,
+    question::QueueQuestion,
 };
 use super::{
     delivery::RawDelivery,
-    retrying::delivery_limit::{BackOfQueue, DeliveryLimit},
+    health::Health,
+    receiving::stalls::Stalls,
+    retrying::quorum_queue_limits::{BackOfQueue, DeliveryLimit},
     source::{Demand, Receipt, Received, Source, SourceError},
     timeouts::CONNECT_TIMEOUT,
 };
@@ -74,6 +80,10 @@ const NOT_ALLOWED: u16 = 530;
 ///
 /// Without a single active consumer, two processes could work on the same ordering key at once.
 ///
+/// If a message has been unacknowledged for 28 minutes, the source reconnects, which returns all
+/// its messages in their order. RabbitMQ 4.3 would reorder them at its consumer timeout, so do not
+/// lower that timeout from its default of 30 minutes.
+///
 /// With `ordered_by`, the number of prefetched messages is not adjusted to their size, so only
 /// `with_prefetch` limits memory use. Lower that setting only while the queue is empty, because
 /// RabbitMQ reorders returned messages if the consumer does not fetch all of them again.
@@ -81,12 +91,14 @@ pub struct RabbitSource {
     address: Address,
     delivery_limit: Option<u32>,
     prefetch: Prefetch,
+    stalls: Arc<Stalls>,
     subscription: Option<Subscription>,
 }
 
 struct Subscription {
     link: Arc<Link>,
     messages: lapin::Consumer,
+    _tasks: [AbortOnDropHandle<()>; 2],
 }
 
 impl RabbitSource {
@@ -112,6 +124,7 @@ impl RabbitSource {
             address,
             delivery_limit: Some(DEFAULT_DELIVERY_LIMIT),
             prefetch: Prefetch::default(),
+            stalls: Arc::default(),
             subscription: None,
         }
     }
@@ -170,13 +183,19 @@ impl RabbitSource {
     /// Returns how close a message is to being dropped by the queue. It is near from a quarter of
     /// the limit on. From three quarters on the limit counts as reached, so that the message is
     /// dead-lettered before the queue drops it.
+    ///
+    /// The count of a first delivery is left over from another queue, and is at most near. If we
+    /// returned that message to a classic queue, the count would look like this queue's own.
     fn delivery_limit_status(&self, message: &AmqpMessage, link: &Arc<Link>) -> DeliveryLimit {
         let Some(limit) = self.delivery_limit else {
-            return DeliveryLimit::default();
+            return DeliveryLimit {
+                exists: self.prefetch.is_ordered(),
+                ..DeliveryLimit::default()
+            };
         };
         let quarter = limit / 4;
         let returns = properties::delivery_count(message);
-        let is_reached = returns >= 3 * quarter;
+        let is_reached = message.redelivered && returns >= 3 * quarter;
         let mut back_of_queue: Option<Box<dyn BackOfQueue>> = None;
         if returns >= quarter && !is_reached {
             back_of_queue = Some(Box::new(Requeue {
@@ -204,11 +223,17 @@ impl RabbitSource {
     }
 
     async fn open_subscription(&self) -> lapin::Result<Subscription> {
-        let link = Link::open(self.address.clone()).await?;
+        let link = Arc::new(Link::open(self.address.clone()).await?);
         let messages = link.subscribe(self.prefetch.window()).await?;
+        let question = QueueQuestion::new(Arc::downgrade(&link));
+        let hold_limit = tokio::spawn(hold_limit::enforce(Arc::downgrade(&link)));
         Ok(Subscription {
-            link: Arc::new(link),
+            link,
             messages,
+            _tasks: [
+                self.stalls.watch(question),
+                AbortOnDropHandle::new(hold_limit),
+            ],
         })
     }
 
@@ -314,6 +339,10 @@ impl Source for RabbitSource {
                 continue;
             }
 
+            self.stalls.record_message();
+            if self.prefetch.is_ordered() {
+                link.arrivals.add(message.delivery_tag);
+            }
             let delivery = properties::take_delivery(&mut message);
             let receipt = RabbitReceipt {
                 delivery_tag: message.delivery_tag,
@@ -331,6 +360,10 @@ impl Source for RabbitSource {
 
     async fn close(mut self) {
         self.disconnect().await;
+    }
+
+    fn set_health(&mut self, health: Health) {
+        self.stalls = Stalls::new(health);
     }
 }
 

@@ -41,6 +41,10 @@ impl Prefetch {
         self.window
     }
 
+    pub(super) fn is_ordered(&self) -> bool {
+        self.demand.is_ordered
+    }
+
     /// Sets the window for a new connection. It starts at 1, because the first message may be the
     /// one that crashed the last run. An ordered consumer needs a constant prefetch and gets all of
     /// it, except during the search for a message that cannot be parsed.

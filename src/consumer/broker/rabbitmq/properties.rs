@@ -56,12 +56,10 @@ const TEXT_PROPERTIES: [TextProperty; 6] = [
     },
 ];
 
-/// How often a quorum queue has taken this message back. It is 0 for other types of queue, which
-/// keep no count.
+/// How often a quorum queue has taken this message back. Other types of queue keep no count, but
+/// any queue passes on the count of an earlier one with which the message was published.
 pub(super) fn delivery_count(message: &AmqpMessage) -> u32 {
-    // On a first delivery, the header can only be left over from another queue.
-    if message.redelivered
-        && let Some(headers) = message.properties.headers()
+    if let Some(headers) = message.properties.headers()
         && let Some(AMQPValue::LongLongInt(count)) = headers.inner().get(DELIVERY_COUNT)
     {
         return u32::try_from(*count).unwrap_or(0);

@@ -3,3 +3,5 @@
 pub(super) mod admission;
 pub(super) mod id_source;
 pub(super) mod receiver;
+#[cfg(any(feature = "nats", feature = "rabbitmq"))]
+pub(super) mod stalls;

@@ -1,7 +1,6 @@
 //! Streams that would lose dead letters, and similar ones that keep them.
 
 use futures_util::StreamExt;
-use inboxd::consumer::broker::{NatsReceipt, Received};
 use stream::{DiscardPolicy, RetentionPolicy};
 
 use super::{
@@ -93,11 +92,6 @@ async fn streams_that_keep_or_refuse_dead_letters_are_accepted() {
 
 fn malformed() -> Vec<RawDelivery> {
     (0..4).map(|id| message(id, "malformed")).collect()
-}
-
-async fn first_message(source: &mut NatsSource) -> Received<NatsReceipt> {
-    let next = timeout(PATIENCE, source.next()).await.unwrap();
-    next.unwrap().unwrap()
 }
 
 #[tokio::test]

@@ -28,7 +28,7 @@ impl Node {
 
     fn restart(&mut self) {
         self.process = None;
-        let mut command = server_command(self.port, self.store.path());
+        let mut command = server_command(&usual_program(), self.port, self.store.path());
         command.args(&self.arguments);
         let scratch = tempfile::tempdir().unwrap();
         self.process = Some(Process::start(&mut command, scratch, self.port));

@@ -189,3 +189,57 @@ async fn in_ten_consumer_timeouts_a_postponed_key_waits_and_the_others_go_on() {
         .unwrap();
     assert_nothing_is_lost(&broker, &database, all).await;
 }
+
+/// Moves the consumers' clock forward. The broker's stays, so its own timeout cannot fire.
+async fn skip_minutes(minutes: u64) {
+    tokio::time::pause();
+    tokio::time::advance(Duration::from_secs(60 * minutes)).await;
+    tokio::time::resume();
+}
+
+/// At 30 minutes, RabbitMQ 4.3 would return only the expired messages, and activate the standby.
+#[tokio::test]
+async fn all_messages_go_to_the_standby_in_order_before_the_oldest_reaches_the_consumer_timeout() {
+    const MESSAGES: usize = 1_100;
+
+    let (broker, database) = (start_ordered().await, prepared().await);
+    let (log, _capturing) = capture_log();
+    let active = ordered(&database.pool).with_prefetch_bytes(100);
+    let health = active.health();
+    let standby = ordered(&database.pool).with_batches(100, Duration::ZERO);
+    let standby_health = standby.health();
+    let hold = async |messages| {
+        let is_held = async || (health.waiting().messages == messages).then_some(());
+        eventually("the postponed messages", is_held).await;
+    };
+    let long_outage = async {
+        working(&standby_health).await;
+        broker.publish(&numbered(1..2, 1)).await;
+        hold(1).await;
+        skip_minutes(20).await;
+        broker.publish(&numbered(2..MESSAGES, 1)).await;
+        hold(1_000).await;
+        assert_eq!(logged(&log, "returns all its messages").len(), 0);
+
+        skip_minutes(9).await;
+        worked(&database, MESSAGES).await;
+    };
+    let script = async {
+        // Neither the age of the connection counts, nor that of an acknowledged message.
+        broker.publish(&[message(0, "early")]).await;
+        worked(&database, 1).await;
+        hold(0).await;
+        skip_minutes(20).await;
+        let source = broker.source().await;
+        standby.run(source, long_outage, work).await.unwrap();
+    };
+
+    let postpone = async |transaction, delivery: Delivery| match delivery.payload == b"early" {
+        true => work(transaction, delivery).await,
+        false => Err(Failure::retry_after(100 * PATIENCE, "not yet").into()),
+    };
+    let source = broker.source().await;
+    active.run(source, script, postpone).await.unwrap();
+    assert_nothing_is_lost(&broker, &database, MESSAGES).await;
+    assert_eq!(logged(&log, "returns all its messages").len(), 1);
+}

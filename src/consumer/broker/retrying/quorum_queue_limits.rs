@@ -11,8 +11,9 @@ use crate::consumer::BoxError;
 /// no limit.
 #[derive(Debug, Default)]
 pub(crate) struct DeliveryLimit {
-    /// Whether the queue has a limit. The consumer must then take every message that the broker has
-    /// sent, because one that waits in the client's buffer reaches the limit unseen.
+    /// Whether the source watches a limit, on a message's deliveries or on how long it is held. The
+    /// consumer must then take every message that the broker has sent, because one that waits in
+    /// the client's buffer reaches the limit unseen.
     pub(crate) exists: bool,
     /// Set if the limit is near. If the message has to wait, it is then copied to the back of its
     /// queue, which resets its count.
