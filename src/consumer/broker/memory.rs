@@ -19,27 +19,7 @@ use crate::consumer::{BoxError, lock};
 /// The test needs a connection pool for an empty database, such as the one that `#[sqlx::test]`
 /// provides. The inbox can be an ordinary table.
 /// ```no_run
-/// use inboxd::consumer::{Failure, Inbox, broker::*};
-///
-/// # async fn example(pool: sqlx::PgPool) -> anyhow::Result<()> {
-/// sqlx::query("create table inbox (message_id uuid primary key)").execute(&pool).await?;
-/// let source = MemorySource::new([
-///     RawDelivery::new("orders", "990").with_header("event-id", "1"),
-///     RawDelivery::new("orders", "not JSON").with_header("event-id", "2"),
-/// ]);
-/// Consumer::new("shop", Inbox::new("inbox")?, pool, IdSource::header("event-id"))
-///     .run(source.clone(), std::future::pending::<()>(), async |_transaction, delivery| {
-///         serde_json::from_slice::<i64>(&delivery.payload).map_err(Failure::reject)?;
-///         anyhow::Ok(())
-///     })
-///     .await?;
-///
-/// let dead = source.dead_letters();
-/// assert_eq!(dead.len(), 1);
-/// assert_eq!(dead[0].header(ID_HEADER), Some("2"));
-/// assert!(dead[0].header(REASON_HEADER).unwrap().contains("rejected"));
-/// # Ok(())
-/// # }
+#[cfg_attr(doc, doc = include_str!("../../../tests/behaviour/broker/example/handler_test.rs"))]
 /// ```
 /// If a table that the handler uses is missing, or if 10 messages fail in a row, the consumer
 /// pauses, and `run` does not return. You should therefore wrap `run` in `tokio::time::timeout`,

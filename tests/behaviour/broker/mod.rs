@@ -2,6 +2,7 @@
 
 mod acknowledgements;
 mod batches;
+mod example;
 mod handlers;
 mod health;
 mod indexes;
