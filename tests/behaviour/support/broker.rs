@@ -196,6 +196,8 @@ pub(crate) async fn dead_letter(dead: &mut impl Source) -> RawDelivery {
         loop {
             match dead.next().await {
                 Err(SourceError::Transient(_)) => drop(dead.connect(Demand::default()).await),
+                // It cannot be acknowledged, and returns after the reconnection.
+                Ok(Some(received)) if received.receipt.is_revoked() => {}
                 result => return result.unwrap().unwrap(),
             }
         }
