@@ -2,6 +2,8 @@
 -- or another session has done so. A new table counts as released until the saving begins.
 do $body$ begin
   lock table only {partition} in share update exclusive mode;
+  -- Holds share a function and a schema, and PostgreSQL fails a concurrent change of either.
+  perform pg_advisory_xact_lock({HOLDS_LOCK});
   if to_regclass({table_name}) is null then
     create table {table} (
       saved_at  timestamptz not null default now(),

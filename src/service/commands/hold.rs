@@ -14,13 +14,14 @@ use chrono::{DateTime, Utc};
 use super::wording::{Description, Done, write_replaced_reason};
 use crate::service::{
     error::{Error, ErrorKind, Result},
+    format,
     inbox::{Bound, Day, Inbox, Partition, PartitionMarker, QualifiedName},
     inspect,
     plan::{Action, expiry_after_hold},
     postgres::{
-        Session, Sql, catalog,
+        Sql, catalog,
         ddl::{comments, saved_rows},
-        steps,
+        retries, steps,
         store::partitions,
     },
     run::{Context, command::Command},
@@ -89,6 +90,19 @@ pub(crate) struct Saving {
 /// Keeps a day's partition until it is released, and saves the rows that leave it. Fails if inboxd
 /// would not remove that partition, or if the saving cannot begin.
 pub(crate) async fn hold(context: &Context, day: Day) -> Result<Hold> {
+    let mut hold =
+        retries::repeat_command(|| store_hold(context, day), Error::is_contended).await?;
+    let failure = format!(
+        "the partition of {} for {day} is kept, but the rows that leave it are not being saved",
+        hold.inbox
+    );
+    // The step limits its own waits for locks, because consumers queue behind those.
+    let saving = retries::repeat_command(|| begin_saving(context, day), Error::is_outdated).await;
+    hold.saving = saving.map_err(|error| error.context(failure))?;
+    Ok(hold)
+}
+
+async fn store_hold(context: &Context, day: Day) -> Result<Hold> {
     let (mut session, inbox) = context.open_inbox().await?;
     let name = inbox.name();
     let now = catalog::server_state(&mut session).await?.now;
@@ -116,31 +130,69 @@ pub(crate) async fn hold(context: &Context, day: Day) -> Result<Hold> {
         statements.extend(change_holds_sql(&inbox, partition, &marker, now));
     }
     if statements.is_empty() {
-        return Err(Error::not_found(format!(
+        let message = format!(
             "there is nothing to hold: {name} has no partition for {day}, or has one that inboxd \
              will never remove"
-        )));
+        );
+        return Err(Error {
+            hint: describe_earlier_partitions(context, &inbox, day, now),
+            ..Error::not_found(message)
+        });
     }
 
     statements.push(context.event_sql(Some(name), format!("hold {name} {day}")));
     session.execute_as(&inbox.parent.owner, statements).await?;
-    let failure = format!(
-        "the partition of {name} for {day} is kept, but the rows that leave it are not being saved"
-    );
-    let saving = begin_saving(context, &mut session, day).await;
-    hold.saving = saving.map_err(|error| error.context(failure))?;
     Ok(hold)
+}
+
+/// Names the earlier partitions that took new rows on the day. Its hold does not keep them.
+fn describe_earlier_partitions(
+    context: &Context,
+    inbox: &Inbox,
+    day: Day,
+    now: DateTime<Utc>,
+) -> Option<String> {
+    let hold = Command::for_database(&context.database).with("hold");
+    let earlier = inbox.attached();
+    let sentences: Vec<_> = earlier
+        .filter(|it| day.start() <= now && took_rows_on(inbox, it, day))
+        .map(|Partition { name, .. }| {
+            format!(
+                "The earlier partition {name} still took new rows on {day}. To keep those, run {}.",
+                hold.with(format::shell_word(&name.to_string()))
+            )
+        })
+        .collect();
+    (!sentences.is_empty()).then(|| sentences.join(" "))
+}
+
+/// Whether a partition took new rows on a later day, as the last one does while there is no run.
+///
+/// It was the last one if none follows it directly. The day's own partition follows it if the runs
+/// resumed on that day. None had then closed the day on which this partition was created.
+fn took_rows_on(inbox: &Inbox, partition: &Partition, day: Day) -> bool {
+    let was_open = |it: &Partition| it.retained_from.is_none_or(|from| from > day.start());
+    let created_on = day.plus(-1 - i64::from(inbox.policy().ahead));
+    let mut others = inbox.partitions.iter();
+    let was_last = others.clone().all(|it| it.range.from != partition.range.to)
+        || partition.range.to == Bound::At(day.start())
+            && others.any(|it| it.range.overlaps(created_on.into()) && was_open(it));
+    was_last && was_open(partition) && partition.range.ends_by(day.start())
 }
 
 /// Creates the table and the trigger for each partition of a held day that lacks them. The hold is
 /// stored already, so no error here is of a kind that blames the request.
-async fn begin_saving(context: &Context, session: &mut Session, day: Day) -> Result<Saving> {
+async fn begin_saving(context: &Context, day: Day) -> Result<Saving> {
+    let session = &mut context.database.connect().await?;
     let observation = context.observe(session).await?;
+    let now = observation.now;
     let is_paused = observation.pause.is_some();
     let inbox = observation.only_inbox(&context.scope)?;
     let inboxd = Command::for_database(&context.database);
 
     let mut saving = Saving::default();
+    let earlier = describe_earlier_partitions(context, &inbox, day, now);
+    saving.notes.extend(earlier);
     if !inbox.parent.takes_triggers() {
         let note = "Citus allows no trigger here, so a row that is deleted is not saved.";
         saving.notes.push(note.into());
@@ -182,6 +234,10 @@ async fn begin_saving(context: &Context, session: &mut Session, day: Day) -> Res
 /// Ends the hold on a day, and restarts its `removal_delay`. Rows are no longer saved, and those
 /// that were stay as long as the partition.
 pub(crate) async fn release(context: &Context, day: Day) -> Result<Done> {
+    retries::repeat_command(|| try_to_release(context, day), Error::is_contended).await
+}
+
+async fn try_to_release(context: &Context, day: Day) -> Result<Done> {
     let (mut session, inbox) = context.open_inbox().await?;
     let name = inbox.name();
     let now = catalog::server_state(&mut session).await?.now;

@@ -1,5 +1,5 @@
-//! Repeats statements that could not get a lock, within one run or command. The final error names
-//! the blocking sessions. `run/backoff.rs` decides when a later run tries again.
+//! Repeats statements that could not get a lock, and commands that met a concurrent change.
+//! `run/backoff.rs` decides when a later run tries again.
 
 use std::time::{Duration, Instant};
 
@@ -11,12 +11,18 @@ use super::{
     waits::Wait,
 };
 use crate::service::{
-    error::{ErrorKind, Result},
+    error::{Error, ErrorKind, Result},
     inbox::Parent,
 };
 
 /// This delay lets the sessions that queued behind the failed attempt do their work.
-pub(crate) const RETRY_DELAY: Duration = Duration::from_millis(300);
+const RETRY_DELAY: Duration = Duration::from_millis(300);
+
+/// Of several commands that change the same comment, each round lets at least one succeed.
+const COMMAND_RETRIES: usize = 8;
+
+/// Attempts that fail at once continue for this long, to outlast a consumer's transaction.
+const COMMAND_PATIENCE: Duration = Duration::from_secs(5);
 
 /// Work that is safe to repeat. This is a trait because the compiler cannot prove that an async
 /// closure over a `&mut Session` is `Send`.
@@ -62,6 +68,24 @@ pub(crate) async fn while_busy<Work: Attempt>(
         wait.report_if_long(session, awaited).await;
         sleep(RETRY_DELAY).await;
     }
+}
+
+/// Repeats an operator's command while its error `is_transient`. Each attempt must read the inbox
+/// again, because the command may no longer be allowed.
+pub(crate) async fn repeat_command<T, Command: Future<Output = Result<T>>>(
+    attempt: impl Fn() -> Command,
+    is_transient: fn(&Error) -> bool,
+) -> Result<T> {
+    let start = Instant::now();
+    let mut retries = 0;
+    while retries < COMMAND_RETRIES || start.elapsed() < COMMAND_PATIENCE {
+        match attempt().await {
+            Err(error) if is_transient(&error) => sleep(RETRY_DELAY).await,
+            result => return result,
+        }
+        retries += 1;
+    }
+    attempt().await
 }
 
 /// Executes a script, and retries it if a transaction that uses the inbox blocks it.

@@ -232,12 +232,10 @@ async fn a_hold_does_not_erase_another_that_is_placed_on_the_same_table_at_the_s
     let first = gate.stop(scenario.inboxd(&["hold", days[0]])).await;
     let second = start_command(&scenario, scenario.inboxd(&["hold", days[1]])).await;
     gate.open().await;
-    let outputs = [first.await.unwrap().success(), second.await.unwrap()];
+    first.await.unwrap().success();
+    second.await.unwrap().success();
 
-    // The second command may fail, but then it must say so.
     let status = scenario.inboxd(&["status", "--json"]).run().await.json();
-    let holds = &status["inboxes"][0]["holds"];
-    for (day, output) in days.into_iter().zip(outputs) {
-        assert_eq!(holds.get(day).is_some(), output.code == Some(0), "{holds}");
-    }
+    let holds = status["inboxes"][0]["holds"].as_object().unwrap();
+    assert!(holds.keys().eq(days), "{holds:?}");
 }

@@ -8,7 +8,7 @@ use super::{
 use crate::service::{
     inbox::{Day, Inbox, Partition, QualifiedName, SavedRowsState, Stage},
     inspect::FixedFunction,
-    postgres::{Sql, sql, sql_file},
+    postgres::{Sql, advisory_locks::HOLDS_LOCK, sql, sql_file},
 };
 
 /// Prepares the function, and the table that those can read who can read the partitions. The
@@ -18,6 +18,7 @@ pub(crate) fn prepare_sql(inbox: &Inbox, partition: &Partition, day: Day) -> Vec
     let table = names.saved_rows(day);
     let mut statements = vec![sql!(
         sql_file!("holds/prepare_table"),
+        HOLDS_LOCK,
         partition = partition.name,
         partition_name = partition.name.quoted(),
         table,
