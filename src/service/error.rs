@@ -116,6 +116,16 @@ impl Error {
         self.sqlstate.as_deref() == Some("57014")
     }
 
+    /// Whether the statement has met another transaction's lock or change.
+    pub(crate) fn is_contended(&self) -> bool {
+        self.kind == ErrorKind::Busy && !self.is_cancelled()
+    }
+
+    /// Whether a comment has changed since it was read.
+    pub(crate) fn is_outdated(&self) -> bool {
+        self.sqlstate.as_deref() == Some("55006")
+    }
+
     /// Whether the test insert has met a name that another `search_path` than ours may find.
     pub(crate) fn may_depend_on_search_path(&self) -> bool {
         self.sqlstate.as_deref() == Some("IX998")
@@ -211,8 +221,13 @@ impl ErrorKind {
 
 impl From<&PgDatabaseError> for Error {
     fn from(error: &PgDatabaseError) -> Self {
+        let kind = match (error.code(), error.message()) {
+            // Two transactions have changed one row of the catalog. This text is never translated.
+            ("XX000", "tuple concurrently updated") => ErrorKind::Busy,
+            (code, _) => ErrorKind::of_sqlstate(code),
+        };
         Self {
-            kind: ErrorKind::of_sqlstate(error.code()),
+            kind,
             message: error.message().to_owned(),
             detail: error.detail().map(str::to_owned),
             hint: error.hint().map(str::to_owned),

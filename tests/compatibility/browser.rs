@@ -1,5 +1,7 @@
 //! The web UI in a real browser, for one database and for many.
 
+mod messages;
+
 use std::collections::BTreeSet;
 
 use serde_json::Value;

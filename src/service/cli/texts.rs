@@ -509,5 +509,8 @@ pub(super) fn message(message: &Message) -> String {
     for (column, value) in &message.row {
         text += &format!("  {}: {value}\n", one_line(column));
     }
+    for column in &message.hidden {
+        text += &format!("  {}: {}\n", one_line(column), Message::NOT_SHOWN);
+    }
     text
 }

@@ -4,8 +4,8 @@
 
 use std::{collections::BTreeMap, fmt, iter::zip};
 
+use chrono::{DateTime, Utc};
 use serde::Serialize;
-use tokio::time::sleep;
 use uuid::{Uuid, fmt::Hyphenated};
 
 use super::wording::Description;
@@ -13,17 +13,14 @@ use crate::consumer::MessageId;
 use crate::service::{
     error::{Error, ErrorKind, Result},
     format,
-    inbox::{Bound, Inbox, Partition, PartitionBy, QualifiedName, SavedRows, time_of_uuid},
+    inbox::{Bound, Inbox, Partition, PartitionBy, QualifiedName, Stage, time_of_uuid},
     postgres::{
         Event, EventKind, Session,
-        messages::{self, Deletion, Message},
-        retries::RETRY_DELAY,
+        messages::{self, Message, SavedCopy},
+        retries,
     },
     run::{Context, command::Command},
 };
-
-/// A health check's test insert locks a stored message for a moment, as a consumer does.
-const FORGET_RETRIES: usize = 3;
 
 pub(crate) const FORGET: Description = Description {
     summary: "Delete the message from its inbox",
@@ -38,6 +35,9 @@ const NOT_FOUND: &str = "no message with this key was found";
 
 const UNKNOWN_MESSAGE: &str =
     "no message with this key was found: its next delivery will be processed as a new message";
+
+const IN_PROGRESS: &str = "a transaction is currently processing this message, or has locked a \
+    table that stores it: try again later";
 
 struct Found {
     inbox: Inbox,
@@ -90,7 +90,7 @@ async fn find_forgettable(
     session: &mut Session,
     context: &Context,
     key: &[String],
-) -> Result<(Found, Vec<SavedRows>)> {
+) -> Result<(Found, Vec<SavedCopy>)> {
     let mut found = search_inboxes(session, context, key).await?;
     if found.len() > 1 {
         let names: Vec<_> = found.iter().map(|found| found.inbox.name()).collect();
@@ -113,54 +113,58 @@ pub(crate) async fn forget(context: &Context, key: &[String]) -> Result<Forgotte
     if context.audit.reason.is_none() {
         return Err(Error::invalid("a reason is required to delete a message"));
     }
-    let mut session = context.database.connect().await?;
-    for _ in 0..FORGET_RETRIES {
-        match try_to_forget(&mut session, context, key).await {
-            Err(error) if error.kind == ErrorKind::InProgress => sleep(RETRY_DELAY).await,
-            result => return result,
-        }
+    match retries::repeat_command(|| try_to_forget(context, key), Error::is_contended).await {
+        Err(error) if error.is_contended() => Err(Error::new(ErrorKind::InProgress, IN_PROGRESS)),
+        result => result,
     }
-    try_to_forget(&mut session, context, key).await
 }
 
 /// Each attempt checks the holds, because a redelivery may have moved the message meanwhile.
-async fn try_to_forget(
-    session: &mut Session,
-    context: &Context,
-    key: &[String],
-) -> Result<Forgotten> {
+async fn try_to_forget(context: &Context, key: &[String]) -> Result<Forgotten> {
+    let session = &mut context.database.connect().await?;
     let (found, copies) = find_forgettable(session, context, key).await?;
     let inbox = &found.inbox;
     let name = inbox.name();
     let description = format!("forget {name} {}", format::tuple(key));
     let event = Event::new(EventKind::Command, Some(name), description).by(&context.audit);
-    match messages::delete(session, inbox, &found.key, &copies, event.insert_sql()).await? {
-        Deletion::Deleted => Ok(Forgotten {
-            inbox: name.clone(),
-            key: key.to_vec(),
-            rows: found.rows.len(),
-            note: found.rows[0].note.clone(),
-        }),
-        Deletion::NotFound => Err(Error::not_found(UNKNOWN_MESSAGE)),
-        Deletion::InProgress => Err(Error::new(
-            ErrorKind::InProgress,
-            "a transaction is currently processing this message: try again later",
-        )),
-    }
+    let rows = found.rows.len();
+    messages::delete(
+        session,
+        inbox,
+        &found.key,
+        rows,
+        &copies,
+        event.insert_sql(),
+    )
+    .await?;
+
+    let mut notes = Vec::from_iter(found.rows[0].note.clone());
+    notes.extend(copies.iter().filter(|copy| !copy.is_certain).map(|copy| {
+        format!(
+            "A row in {} may be a copy, but it stays, because the inbox's columns have changed.",
+            copy.saved.table
+        )
+    }));
+    Ok(Forgotten {
+        inbox: name.clone(),
+        key: key.to_vec(),
+        rows,
+        note: (!notes.is_empty()).then(|| notes.join(" ")),
+    })
 }
 
 fn refuse_held_message(
     context: &Context,
     inbox: &Inbox,
     message: &Message,
-    copies: &[SavedRows],
+    copies: &[SavedCopy],
 ) -> Result<()> {
     // The table that stores the row may be one of an adopted table's own partitions.
     let mut leaves = inbox.parent.attachments.iter();
     let leaf = leaves.find(|it| it.name == message.partition);
     let has_message = |it: &Partition| {
         leaf.is_some_and(|leaf| leaf.partition == it.oid)
-            || copies.iter().any(|saved| saved.belongs_to(it.range))
+            || copies.iter().any(|copy| copy.saved.belongs_to(it.range))
     };
     let mut partitions = inbox.partitions.iter();
     match partitions.find(|it| it.is_held() && has_message(it)) {
@@ -187,10 +191,10 @@ async fn search_inboxes(
         Some(_) => vec![observation.only_inbox(&context.scope)?],
         None => observation.inboxes,
     };
-    let inbox_count = inboxes.len();
 
     let mut found = Vec::new();
-    let mut mismatches = Vec::new();
+    let mut mismatches = BTreeMap::<_, Vec<_>>::new();
+    let mut fits_a_key = inboxes.is_empty();
     // Why a message that was not found must not be called a new one.
     let mut caveats = Vec::new();
     let mut searched = BTreeMap::<_, Vec<_>>::new();
@@ -198,27 +202,37 @@ async fn search_inboxes(
         match search_inbox(session, &inbox, key).await? {
             Search::Found(key, rows) => found.push(Found { inbox, key, rows }),
             Search::NotFound => {
-                caveats.extend(explain_rejection(&inbox, key));
-                let from = inbox.remembers_from(now);
-                searched.entry(from).or_default().push(inbox.name().clone());
+                fits_a_key = true;
+                let losses = explain_losses(&inbox, key, now);
+                if losses.is_none() {
+                    let from = inbox.remembers_from(now);
+                    searched.entry(from).or_default().push(inbox.name().clone());
+                }
+                caveats.extend(losses.into_iter().chain(explain_rejection(&inbox, key)));
             }
             Search::KeyMismatch => {
-                let mismatch = explain_mismatch(&inbox, key);
-                if inbox.key.columns.len() == key.len() {
-                    caveats.push(format!("Note that {mismatch}"));
-                }
-                mismatches.push(mismatch);
+                let has_same_length = inbox.key.columns.len() == key.len();
+                let kind = (explain_mismatch(&inbox, key), has_same_length);
+                mismatches
+                    .entry(kind)
+                    .or_default()
+                    .push(inbox.name().clone());
             }
         }
-    }
-
-    let fits_no_key = inbox_count > 0 && mismatches.len() == inbox_count;
-    if fits_no_key {
-        return Err(Error::invalid(format::list(&mismatches)));
     }
     if !found.is_empty() {
         return Ok(found);
     }
+
+    mismatches.retain(|(_, has_same_length), _| *has_same_length || !fits_a_key);
+    let mismatches = mismatches.iter().map(|((mismatch, _), inboxes)| {
+        format!("message key of {} is {mismatch}", format::list(inboxes))
+    });
+    if !fits_a_key {
+        let text = Vec::from_iter(mismatches).join(". The ");
+        return Err(Error::invalid(format!("the {text}")));
+    }
+    caveats.extend(mismatches.map(|mismatch| format!("Note that the {mismatch}")));
     let mut sentences = vec![
         if caveats.is_empty() {
             UNKNOWN_MESSAGE
@@ -248,12 +262,39 @@ fn describe_memory(inboxes: &[QualifiedName], from: Bound) -> String {
     }
 }
 
-/// Says that a UUIDv7 inbox has no partition for this key. `None` if the inbox would accept it.
-fn explain_rejection(inbox: &Inbox, values: &[String]) -> Option<String> {
+/// Names the detached and the lost partitions that could have the message. `None` if there is none.
+fn explain_losses(inbox: &Inbox, values: &[String], now: DateTime<Utc>) -> Option<String> {
+    let generated_at = time_in_id(inbox, values);
+    let lost = inbox.lost(now);
+    let lost: Vec<_> = lost
+        .filter(|it| generated_at.is_none_or(|time| it.range.contains(time)))
+        .map(|it| match it.stage {
+            Stage::Detaching(_) | Stage::Detached(_) => format!("{} (detached)", it.name),
+            Stage::Attached => format!("{} (truncated)", it.name),
+            Stage::Gone => format!("{} (lost)", it.name),
+        })
+        .collect();
+    (!lost.is_empty()).then(|| {
+        format!(
+            "It may be among the messages of {}, which {} no longer recognises. Its health status \
+             has the remedy",
+            format::list(&lost),
+            inbox.name()
+        )
+    })
+}
+
+/// The time that chooses the message's partition. `None` unless this is a UUIDv7 inbox.
+fn time_in_id(inbox: &Inbox, values: &[String]) -> Option<DateTime<Utc>> {
     let id_column = inbox.parent.range_column.as_ref()?;
     let mut pairs = inbox.key.columns.iter().zip(values);
     let (_, id) = pairs.find(|(column, _)| column.name == *id_column)?;
-    let generated_at = time_of_uuid(id.trim().parse().ok()?)?;
+    time_of_uuid(id.trim().parse().ok()?)
+}
+
+/// Says that a UUIDv7 inbox has no partition for this key. `None` if the inbox would accept it.
+fn explain_rejection(inbox: &Inbox, values: &[String]) -> Option<String> {
+    let generated_at = time_in_id(inbox, values)?;
 
     // A default partition has no bounds to compare, but its constraints may reject the id.
     let verb = if inbox.parent.default_partition().is_some() {
@@ -271,8 +312,8 @@ fn explain_rejection(inbox: &Inbox, values: &[String]) -> Option<String> {
     })
 }
 
-/// Says why the values cannot be a key of this inbox. It quotes none, as one may be a misplaced
-/// secret.
+/// Names the inbox's key, and says why the values do not fit it. It quotes none, as one may be a
+/// misplaced secret.
 fn explain_mismatch(inbox: &Inbox, values: &[String]) -> String {
     let columns = &inbox.key.columns;
     let mut pairs = columns.iter().zip(values);
@@ -293,11 +334,7 @@ fn explain_mismatch(inbox: &Inbox, values: &[String]) -> String {
         let types: Vec<_> = columns.iter().map(|column| &column.declared_type).collect();
         format!("a value does not fit its type {}", format::tuple(&types))
     };
-    format!(
-        "the message key of {} is {}, and {reason}",
-        inbox.name(),
-        inbox.key
-    )
+    format!("{}, and {reason}", inbox.key)
 }
 
 enum Search {

@@ -22,6 +22,9 @@ const ADOPTION_LOCK: i64 = RUN_LOCK + 2;
 /// Held from the check that the names of an inbox's objects are free until they are taken.
 pub(super) const NAMES_LOCK: i64 = RUN_LOCK + 4;
 
+/// Held while a retention hold creates or changes the objects that it shares with other holds.
+pub(super) const HOLDS_LOCK: i64 = RUN_LOCK + 5;
+
 /// The first key of the two-key advisory lock that is held while a guard's sequence is raised.
 pub(super) const SEQUENCE_LOCKS: i32 = 0x696e_6279;
 

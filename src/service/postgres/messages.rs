@@ -1,13 +1,21 @@
-//! Finds or deletes the row and the saved copies of one message, given the values of its key as strings.
+//! Finds or deletes the rows and the saved copies of a message, given its key's values as strings.
+
+use std::{collections::BTreeMap, iter::zip};
 
 use serde::{Deserialize, Serialize};
-use serde_json::{Map, Value};
+use serde_json::value::RawValue;
 use utoipa::ToSchema;
 
-use super::{Role, Session, Sql, ddl::partitions, key_sql, scan_limit, sql};
+use super::{
+    Role, Script, Session, Sql,
+    ddl::{lock_limits::SHORT_LOCK_TIMEOUT, partitions},
+    key_sql, scan_limit,
+    script::LOCK_TIMEOUT,
+    sql, sql_file,
+};
 use crate::service::{
     error::Result,
-    inbox::{Identifier, Inbox, QualifiedName, SavedRows},
+    inbox::{Inbox, QualifiedName, SavedRows},
 };
 
 /// Longer values are hidden, because they may be payloads that a read-only token must not see.
@@ -23,20 +31,26 @@ pub(crate) struct Message {
     pub(crate) inbox: QualifiedName,
     #[schema(value_type = String)]
     pub(crate) partition: QualifiedName,
-    /// The columns of the message's row. JSON, XML and binary columns, and long values, are
-    /// left out.
-    #[schema(value_type = std::collections::BTreeMap<String, Value>)]
-    pub(crate) row: Map<String, Value>,
+    /// The columns of the message's row, except those in `hidden`. Numbers have all their digits.
+    #[schema(value_type = BTreeMap<String, Value>)]
+    pub(crate) row: BTreeMap<String, Box<RawValue>>,
+    /// The names of the JSON, XML and binary columns, and of those with a long value.
+    #[serde(default)]
+    pub(crate) hidden: Vec<String>,
     /// Says so if the message was found under the hash of the given id. Otherwise `null`.
     pub(crate) note: Option<String>,
 }
 
-#[derive(Debug, Deserialize)]
-#[serde(rename_all = "snake_case")]
-pub(crate) enum Deletion {
-    Deleted,
-    NotFound,
-    InProgress,
+impl Message {
+    /// Stands for the value of a hidden column.
+    pub(crate) const NOT_SHOWN: &str = "(not shown, because it may be a payload)";
+}
+
+/// A table of saved rows that has a copy of a message, or may have one.
+pub(crate) struct SavedCopy {
+    pub(crate) saved: SavedRows,
+    /// False if a row has the key's values, but perhaps in other columns. Such a row is kept.
+    pub(crate) is_certain: bool,
 }
 
 /// Finds the rows whose key has the values `key_texts`, without possible payloads. There are several
@@ -72,7 +86,12 @@ pub(crate) async fn find(
         MAX_VALUE_BYTES,
     );
     let role = Role::owner_or_login(&inbox.parent.owner);
-    session.fetch_value(&role, query).await
+    let mut messages: Vec<Message> = session.fetch_value(&role, query).await?;
+    for message in &mut messages {
+        let names = inbox.parent.columns.iter().map(|it| it.name.0.clone());
+        message.hidden = names.filter(|it| !message.row.contains_key(it)).collect();
+    }
+    Ok(messages)
 }
 
 /// Returns the expression for the name of the partition that contains the row `stored`.
@@ -97,89 +116,95 @@ pub(crate) async fn find_saved_copies(
     session: &mut Session,
     inbox: &Inbox,
     key_texts: &[String],
-) -> Result<Vec<SavedRows>> {
+) -> Result<Vec<SavedCopy>> {
     let mut copies = Vec::new();
     for saved in SavedRows::of_inbox(&inbox.parent) {
         let query = sql!(
-            "select to_json(exists (select from {table} where {is_copy}))",
+            "select to_json(bool_and(is_copy)) from {table}, lateral ({comparison}) as compared
+             where is_copy or may_be_copy",
             table = saved.table,
-            is_copy = is_copy_sql(inbox, key_texts),
+            comparison = compare_sql(inbox, key_texts),
         );
-        if scan_limit::fetch_json(session, &inbox.parent, query).await? {
-            copies.push(saved);
+        if let Some(is_certain) = scan_limit::fetch_json(session, &inbox.parent, query).await? {
+            copies.push(SavedCopy { saved, is_certain });
         }
     }
     Ok(copies)
 }
 
-/// Returns the condition that `saved_row` has this key.
-///
-/// A JSON payload can have escapes that PostgreSQL stores but cannot parse, such as `\u0000`. They
-/// are removed first. A key has only those for control characters, which stay.
-fn is_copy_sql(inbox: &Inbox, key_texts: &[String]) -> Sql {
-    const ESCAPES: &str = r"(\\\\|\\u00(?!00)[01].)|\\u....";
+/// Returns the query of `sql/holds/compare_key.sql` for this key.
+fn compare_sql(inbox: &Inbox, key_texts: &[String]) -> Sql {
     let key = &inbox.key;
+    let values = key_sql::literals(key, key_texts);
+    let wanted = zip(&key.columns, &values).map(|(column, value)| {
+        let position = zip(1.., &inbox.parent.columns).find(|(_, it)| it.name == column.name);
+        let position: Option<i32> = position.map(|(position, _)| position);
+        let name = column.name.as_literal();
+        sql!(
+            "({name}, {position}, to_json({value}))",
+            name,
+            position,
+            value
+        )
+    });
     let columns = key.columns.iter();
     let columns = columns.map(|it| sql!("{name} {base}", name = it.name, base = it.base_type));
+    let present = inbox.parent.columns.iter();
     sql!(
-        "exists (
-           select from json_to_record(regexp_replace(saved_row::text, {ESCAPES}, {kept}, 'g')::json)
-             as stored ({columns})
-           where {matches}
-         )",
-        ESCAPES,
-        kept = r"\1",
+        sql_file!("holds/compare_key"),
+        present_names = Sql::join(present.map(|it| it.name.as_literal()), ", "),
+        wanted = Sql::join(wanted, ", "),
+        inbox_oid = inbox.parent.oid,
         columns = Sql::join(columns, ", "),
-        matches = key_sql::matches(key, &key_sql::literals(key, key_texts)),
+        matches = key_sql::matches(key, &values),
     )
 }
 
-/// Deletes a message and its `copies` while holding the guard's lock on its key, and records
-/// `event` if it existed.
-/// Returns [`Deletion::InProgress`], without waiting, if another transaction has that lock.
-///
-/// `event` must be an `insert … select` without a `where` clause, because one is appended to it.
+/// Deletes a message that has this many `rows` and its `copies`, and records `event`, in one
+/// transaction. Fails as busy if another transaction has locked or changed them.
 pub(crate) async fn delete(
     session: &mut Session,
     inbox: &Inbox,
     key_texts: &[String],
-    copies: &[SavedRows],
+    rows: usize,
+    copies: &[SavedCopy],
     event: Sql,
-) -> Result<Deletion> {
+) -> Result<()> {
     let values = key_sql::literals(&inbox.key, key_texts);
     let lock_id = inbox.guard.as_ref().map(|guard| {
         let hash = key_sql::hash(&inbox.key, &values, guard.seed);
         key_sql::lock_id(&inbox.key, &values, hash)
     });
+    let held = inbox.attached().filter(|partition| partition.is_held());
+    let held = held.map(|partition| partitions::within_sql(partition.range, inbox));
 
-    let delete_copies = copies.iter().map(|saved| {
+    let mut statements = Vec::new();
+    statements.extend(copies.iter().map(|SavedCopy { saved, .. }| {
         sql!(
-            "{name} as (delete from {table} where exists (table deleted) and {is_copy}),",
-            name = Identifier(saved.table.name.clone()),
+            sql_file!("holds/delete_copies"),
             table = saved.table,
-            is_copy = is_copy_sql(inbox, key_texts),
+            table_name = saved.table.quoted(),
+            others = saved.table.with_suffix("others"),
+            comparison = compare_sql(inbox, key_texts),
         )
-    });
-
-    // Without a guard there is no lock to take. Its id is then null, which `is not false` accepts.
-    let statement = sql!(
-        "with lock as materialized (
-           select pg_try_advisory_xact_lock({lock_id}) is not false as is_ours
-         ), deleted as (
-           delete from {inbox} as stored where {matches} and (select is_ours from lock) returning 1
-         ), {delete_copies} event as ({event} where exists (table deleted))
-         select to_json(case
-           when not is_ours then 'in_progress'
-           when exists (table deleted) then 'deleted'
-           else 'not_found'
-         end) from lock",
+    }));
+    // A redelivery waits for the lock on the key, so that comes last, and nothing waits long then.
+    statements.push(sql!(
+        "set local lock_timeout = {SHORT_LOCK_TIMEOUT}",
+        SHORT_LOCK_TIMEOUT
+    ));
+    statements.push(sql!(
+        sql_file!("holds/delete_message"),
         inbox = inbox.name(),
-        lock_id,
         matches = key_sql::matches(&inbox.key, &values),
-        delete_copies = Sql::join(delete_copies, " "),
-        event,
-    );
+        is_held = Sql::join(held, ", "),
+        lock_id,
+        rows = rows.to_string(),
+    ));
+    statements.push(event);
+
     let role = Role::owner_or_login(&inbox.parent.owner);
     let limit = scan_limit::of_inbox(session, inbox).await?;
-    session.fetch_json(&role, statement, limit).await
+    let script = Script::transaction(role, statements).with_timeouts(LOCK_TIMEOUT, limit);
+    session.execute(&script).await
 }

@@ -253,7 +253,7 @@ async fn a_message_is_found_by_its_own_key_in_all_inboxes() {
         .inboxd(&["message", "a/b"])
         .run()
         .await
-        .fails(1, "the message key of public.mail is (source, number)");
+        .fails(1, "key of public.mail, public.sms is (source, number)");
     let forget = ["message", "a/b", "7", "--forget", "--reason=replay"];
     scenario
         .inboxd(&forget)

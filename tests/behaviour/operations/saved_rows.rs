@@ -2,7 +2,9 @@
 
 mod beginning;
 mod ending;
+mod forgetting;
 mod model;
+mod several_holds;
 mod tenants;
 
 use crate::support::{

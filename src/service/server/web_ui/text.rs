@@ -1,7 +1,7 @@
 //! Formats values for the HTML templates. Arguments are references because askama passes them so.
 
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
-use serde_json::Value;
+use serde_json::value::RawValue;
 
 use crate::service::format;
 
@@ -57,15 +57,11 @@ pub(super) fn url_encode(text: &impl ToString) -> String {
     utf8_percent_encode(&text.to_string(), NON_ALPHANUMERIC).to_string()
 }
 
-/// Formats a JSON value for display, without the quotes of strings or the brackets of arrays.
-pub(super) fn unquoted(value: &Value) -> String {
-    match value {
-        Value::String(text) => text.clone(),
-        Value::Array(items) if !items.is_empty() => {
-            let items: Vec<String> = items.iter().map(unquoted).collect();
-            items.join(", ")
-        }
-        Value::Array(_) | Value::Null => DASH.into(),
-        other => other.to_string(),
+/// Formats a JSON value for display, without the quotes of a string.
+pub(super) fn unquoted(value: &RawValue) -> String {
+    match serde_json::from_str(value.get()) {
+        Ok(Some(text)) => text,
+        Ok(None) => DASH.into(),
+        Err(_) => value.to_string(),
     }
 }

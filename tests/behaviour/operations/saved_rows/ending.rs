@@ -1,7 +1,10 @@
 //! Saved rows last as long as their partition, and count as a part of it.
 
 use super::*;
-use crate::support::{docs::scripts, succeeded};
+use crate::support::{
+    docs::{scripts, section},
+    succeeded,
+};
 
 const LOST: &str = "inbox: the saved rows of Mon 1 Mar are gone";
 
@@ -254,4 +257,12 @@ async fn the_documented_export_has_each_row_of_a_held_day_once() {
     scenario.app.execute(&delete(2)).await;
     let exported = follow(&format!("{export}\nsort *.jsonl")).await;
     assert_eq!(Vec::from_iter(exported.lines()), expected);
+
+    // The first query finds the message that has moved, and none of another date.
+    assert_eq!(scenario.deliver(4).await, Ok(1));
+    let section = section("operations.md", heading);
+    let query = section.split("```").find_map(|it| it.strip_prefix("sql\n"));
+    let query = query.unwrap().replace("2026-12-22", FIRST_DAY);
+    let query = query.replace("2026-12-23", "2027-03-02");
+    assert_eq!(attempt(&scenario.app, &query).await, Ok(2));
 }
