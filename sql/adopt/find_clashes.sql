@@ -1,5 +1,4 @@
--- find_clashes: some values that a unique index of one partition has in several partitions, with
--- their rows.
+-- find_clashes: some values of a key that the inbox has more than once, with their rows.
 with clash (value) as materialized (
   select row({columns})::text from {inbox}
   where ({predicate}) and ({has_equal_nulls} or row({columns}) is not null)

@@ -200,8 +200,10 @@ rules as not materialized (
   select ev_class as oid, rulename from pg_rewrite
   where ev_type = '2' or ev_type = '3' and ev_enabled in ('O', 'A')  -- 2: update, 3: insert
 ),
+-- The plain indexes that stand for serial keys are included: see sql/partitions/copy_indexes.sql.
 unique_indexes as not materialized (
-  select indrelid as oid, indexrelid, json_build_object(
+  select indrelid as oid, indexrelid, indisunique or indisexclusion as is_enforced,
+  json_build_object(
     'name', format('%s.%I', index.relnamespace::regnamespace, index.relname),
     'columns', array(
       select attname
@@ -229,6 +231,7 @@ unique_indexes as not materialized (
   ) as facts
   from pg_index join pg_class index on index.oid = indexrelid
   where (indisunique or indisexclusion) and indisready
+    or indisvalid and starts_with(index.relname, 'inboxd_serial_')
 ),
 -- The checks and foreign keys of a single partition, without checks that only repeat its bounds.
 own_constraints as (
@@ -281,8 +284,13 @@ relations as materialized (
       reltuples between 0 and 500 and pg_stat_get_live_tuples(member.oid) >= 1000
         as has_outgrown_statistics,
       (select count(*) from pg_index where indrelid = member.oid) as index_count,
-      array(select facts from unique_indexes where oid = member.oid order by indexrelid)
-        as unique_indexes,
+      array(
+        select facts from unique_indexes where oid = member.oid and is_enforced order by indexrelid
+      ) as unique_indexes,
+      array(
+        select facts from unique_indexes where oid = member.oid and not is_enforced
+        order by indexrelid
+      ) as serial_indexes,
       -- Other objects that can refuse or change a row.
       array(select facts from triggers where oid = member.oid) as triggers,
       array(select rulename from rules where oid = member.oid and relhasrules) as rules,
@@ -368,8 +376,39 @@ facts as (
     relrowsecurity as has_row_security,
     relforcerowsecurity as forces_row_security,
     current_setting('server_version_num')::int as server_version,
-    array(select facts from unique_indexes where oid = parent.oid order by indexrelid)
-      as unique_indexes,
+    array(
+      select facts from unique_indexes where oid = parent.oid and is_enforced order by indexrelid
+    ) as unique_indexes,
+    -- The columns that have a sequence, and with which an index begins wherever rows are stored.
+    array(
+      select json_build_array(id.attname, used.oid::regclass)
+      from (
+        select adnum, refobjid from pg_attrdef
+        join pg_depend on classid = 'pg_attrdef'::regclass and objid = pg_attrdef.oid
+        where adrelid = parent.oid and refclassid = 'pg_class'::regclass and refobjsubid = 0
+        union all
+        select refobjsubid, objid from pg_depend  -- the sequence of an identity column
+        where refclassid = 'pg_class'::regclass and refobjid = parent.oid
+          and classid = refclassid and deptype = 'i' and refobjsubid > 0
+      ) as used (number, oid)
+      join pg_attribute as id on attrelid = parent.oid and attnum = number
+      where (
+        with recursive tree (oid) as (
+          select parent.oid
+          union all
+          select inhrelid from tree join pg_inherits on inhparent = tree.oid
+        )
+        select bool_and((select relkind = 'p' from pg_class where oid = tree.oid) or exists (
+          select from pg_index
+          join pg_attribute on attrelid = indrelid and attnum = indkey[0]
+          where indrelid = tree.oid and attname = id.attname and indisvalid and indpred is null
+            and (select relam from pg_class where oid = indexrelid) = 403  -- a B-tree
+          offset 0
+        ))
+        from tree
+      )
+      order by id.attnum
+    ) as indexed_sequences,
     -- Detect a distributed table by Citus's trigger. A query on Citus's own catalog would fail
     -- where Citus is not installed.
     case

@@ -1,19 +1,37 @@
--- copy_indexes: copies indexes of an earlier partition to a new one.
+-- copy_indexes: copies indexes of an earlier partition to a new one. Each serial key becomes a
+-- plain index, which tables.sql and unique_keys.sql recognise by its name.
 do $body$
 declare
-  command text;
-  definition text;
+  copy record;
+  index_name name;
 begin
-  for command, definition in
-    select prefix, substr(pg_get_indexdef(indexrelid), length(format('%s %I on %s%s ',
-      prefix, relname, case relkind when 'I' then 'only ' end, indrelid::regclass)))
-    from pg_index
-    join pg_class on pg_class.oid = indexrelid
-    cross join concat('create ', case when indisunique then 'unique ' end, 'index') as prefix
+  for copy in
+    with index as (
+      select indexrelid, indrelid, indisunique,
+        indexrelid = any (array[{serial_keys}]::regclass[]) as is_serial_key,
+        substr(pg_get_indexdef(indexrelid), length(format('create %sindex %I on %s%s ',
+          case when indisunique then 'unique ' end, relname,
+          case relkind when 'I' then 'only ' end, indrelid::regclass))) as definition
+      from pg_index join pg_class on pg_class.oid = indexrelid
+      where indrelid = {inbox}::regclass or indexrelid = any (array[{indexes}]::regclass[])
+    )
+    select * from index
     where indexrelid = any (array[{indexes}]::regclass[])
-    order by indexrelid
+      -- The attach gives each index of the inbox the oldest one that matches it, and both are then
+      -- dropped together. So an index like that of a serial key gets an earlier copy of its own.
+      or not indisunique and definition in (select definition from index where is_serial_key)
+    order by is_serial_key, indexrelid
   loop
-    execute command || ' on ' || {partition} || definition;
+    if copy.is_serial_key then
+      for number in 1..100000 loop
+        index_name := format('inboxd_serial_%s_%s', number, (parse_ident({partition}))[2]);
+        exit when not exists (select from pg_class where relname = index_name);
+      end loop;
+      execute format('create index %I on %s%s', index_name, {partition}, copy.definition);
+    else
+      execute format('create %sindex on %s%s',
+        case when copy.indisunique then 'unique ' end, {partition}, copy.definition);
+    end if;
   end loop;
 end
 $body$

@@ -11,6 +11,9 @@ use crate::service::{
 /// A default that contains one of these generates a UUID, as `gen_random_uuid()` does.
 const UUID_GENERATORS: [&str; 3] = ["random", "uuid_generate", "uuidv"];
 
+const ADD_ORDINARY_KEY: &str = "Add an ordinary unique key on the columns that identify a message, \
+    make those columns `not null`, and name them with --key";
+
 /// Returns the key, or the reason why there is none. `invocation` is the operator's command.
 ///
 /// 1. `--key` decides. It must be unique already, unless the table is partitioned.
@@ -30,7 +33,7 @@ pub(super) fn choose_key(
     let candidates = best_candidates(table, source, wanted);
     let columns = match candidates.as_slice() {
         [index] => {
-            check_key_index(index, table)?;
+            check_key_index(index)?;
             &index.columns
         }
         [] if wanted.is_empty() => return Err(explain_missing_key(source)),
@@ -50,6 +53,7 @@ pub(super) fn choose_key(
             "Name the columns that identify a message with --key",
         ));
     };
+    check_equal_nulls(&key, source)?;
     for column in &key.columns {
         check_key_column(column, source)?;
     }
@@ -121,13 +125,13 @@ pub(super) fn candidate_keys(source: &Source) -> Vec<Index> {
     candidates
 }
 
-/// Whether the index has a serial id or a generated UUID, so that its values do not repeat.
+/// Whether the index has a serial id or a generated UUID, and so is not meant to reject rows.
 pub(super) fn has_generated_id(index: &Index, table: &Parent) -> bool {
     columns_of(index, table).any(is_generated_id)
 }
 
 pub(super) fn is_generated_id(column: &Column) -> bool {
-    is_serial(column) || is_generated_uuid(column)
+    column.is_serial() || is_generated_uuid(column)
 }
 
 /// Returns the candidates that match `--key`. Without that flag, it returns the candidate that
@@ -143,7 +147,7 @@ fn best_candidates(table: &Parent, source: &Source, wanted: &[Identifier]) -> Ve
 
     let without_serials: Vec<&Index> = candidates
         .iter()
-        .filter(|index| !columns_of(index, table).any(is_serial))
+        .filter(|index| !table.has_serial_in(index))
         .collect();
     match without_serials[..] {
         [only] if !is_nullable(only, table) => vec![only.clone()],
@@ -168,12 +172,6 @@ fn is_nullable(index: &Index, table: &Parent) -> bool {
     columns_of(index, table).any(|column| !column.is_not_null)
 }
 
-/// Whether the column is a serial or an identity column.
-fn is_serial(column: &Column) -> bool {
-    let default = column.default.as_deref().unwrap_or_default();
-    column.is_identity || default.starts_with("nextval(")
-}
-
 fn is_generated_uuid(column: &Column) -> bool {
     let default = column.default.as_deref().unwrap_or_default();
     let is_literal = default.starts_with('\'');
@@ -196,13 +194,11 @@ fn check_columns_exist(table: &Parent, wanted: &[Identifier]) -> Result<(), Find
 }
 
 /// Refuses a unique index whose idea of a duplicate an inbox cannot reproduce.
-fn check_key_index(index: &Index, table: &Parent) -> Result<(), Finding> {
+fn check_key_index(index: &Index) -> Result<(), Finding> {
     let flaw = if index.is_partial {
         "is partial"
     } else if index.has_expressions {
         "is on an expression"
-    } else if index.has_equal_nulls && is_nullable(index, table) {
-        "is nullable and uses `nulls not distinct`"
     } else if index.has_other_equality {
         "uses a collation or an equality operator that inboxd cannot hash"
     } else {
@@ -210,9 +206,36 @@ fn check_key_index(index: &Index, table: &Parent) -> Result<(), Finding> {
     };
     Err(Finding::refusal(
         format!("the unique key {} {flaw}", index.name),
-        "Add an ordinary unique key on the columns that identify a message, and name those \
-         columns with --key",
+        ADD_ORDINARY_KEY,
     ))
+}
+
+/// Refuses a key for whose nulls the table detects duplicates, with whichever index. An inbox would
+/// accept them.
+fn check_equal_nulls(key: &Key, source: &Source) -> Result<(), Finding> {
+    let mut indexes = source.unique_indexes.iter();
+    match indexes.find(|index| index.has_equal_nulls && key.is_within(&index.columns)) {
+        Some(index) if key.is_nullable() => Err(Finding::refusal(
+            format!(
+                "the unique key {} is nullable and uses `nulls not distinct`",
+                index.name
+            ),
+            require_values(key),
+        )),
+        Some(_) | None => Ok(()),
+    }
+}
+
+/// The remedy for a key that can be null.
+pub(super) fn require_values(key: &Key) -> String {
+    let nullable = key.columns.iter().filter(|column| !column.is_not_null);
+    let names: Vec<&Identifier> = nullable.map(|column| &column.name).collect();
+    format!(
+        "An inbox accepts every delivery of a message that has a null in its key. Make {} \
+         `not null`, after you have replaced any nulls by a fixed value, both in the table and in \
+         your consumers' inserts",
+        format::list(&names)
+    )
 }
 
 /// Refuses a key column that the guard cannot read or hash.
@@ -263,7 +286,7 @@ fn explain_ambiguous_key(indexes: &[Index], table: &Parent, invocation: &Command
     let mut indexes: Vec<&Index> = indexes.iter().collect();
     indexes.sort_by_key(|index| {
         (
-            columns_of(index, table).any(is_serial),
+            table.has_serial_in(index),
             is_nullable(index, table),
             has_generated_id(index, table),
         )
@@ -283,11 +306,7 @@ fn explain_ambiguous_key(indexes: &[Index], table: &Parent, invocation: &Command
         keys.join(" and ")
     );
     if commands.is_empty() {
-        return Finding::change(
-            cause,
-            "Add an ordinary unique key on the columns that identify a message, and name those \
-             columns with --key",
-        );
+        return Finding::change(cause, ADD_ORDINARY_KEY);
     }
     let remedy = format!(
         "Choose the key whose value is the same in every delivery of a message, and run {}",

@@ -288,17 +288,14 @@ impl Switch<'_> {
     /// even the build of an empty index waits for the disk.
     fn create_partition_sql(&self, target: &Target) -> Vec<Sql> {
         let partition = &target.partition;
-        let mut statements = partitions::create_sql(target, self.inbox);
-        statements.extend(partitions::copy_indexes_sql(
-            partition,
-            &self.source.plain_indexes,
-        ));
+        let indexes = &self.source.plain_indexes;
+        let mut statements = partitions::create_with_indexes_sql(target, self.inbox, indexes);
         statements.extend([
             sql!(
                 "alter table {partition} drop constraint inboxd_adopt",
                 partition
             ),
-            // `create_sql` may have set it, and the inbox's own indexes must not follow that.
+            // The creation may have set it, and the inbox's own indexes must not follow that.
             sql!("set local default_tablespace = ''"),
         ]);
         statements

@@ -4,10 +4,14 @@
 
 use std::time::Duration;
 
-use super::{choose_key::is_generated_id, facts::Source, report::Finding};
+use super::{
+    choose_key::{is_generated_id, require_values},
+    facts::Source,
+    report::Finding,
+};
 use crate::service::{
     format,
-    inbox::{Inbox, PartitionBy},
+    inbox::{Inbox, Index, PartitionBy},
     inspect::risky_publications,
     postgres::{catalog::ServerState, lock_table::LockShortage},
     run::command::Command,
@@ -23,6 +27,7 @@ const MIN_UPDATES: i64 = 100;
 pub(super) fn check_structure(inbox: &Inbox, source: &Source) -> Vec<Finding> {
     let mut found = Vec::new();
     found.extend(check_key_default(inbox));
+    found.extend(check_nullable_key(inbox));
     found.extend(check_unlogged(source));
     found.extend(check_own_partitions(inbox, source));
     found
@@ -40,6 +45,13 @@ fn check_key_default(inbox: &Inbox) -> Option<Finding> {
             "Make sure that your consumers insert the id of each message explicitly",
         )
     })
+}
+
+fn check_nullable_key(inbox: &Inbox) -> Option<Finding> {
+    let key = &inbox.key;
+    let cause = format!("the message key {key} can be null");
+    key.is_nullable()
+        .then(|| Finding::warning(cause, require_values(key)))
 }
 
 /// Warns of an unlogged table. It stays unlogged after the adoption.
@@ -278,6 +290,16 @@ fn guard_notes(
              migration, run {undo}, migrate, and adopt the table again.",
             format::list(&keys)
         ));
+    }
+
+    let is_serial_key =
+        |index: &Index| inbox.parent.has_serial_in(index) && !inbox.key.is_within(&index.columns);
+    if source.unique_indexes.iter().any(is_serial_key) {
+        notes.push(
+            "New partitions get a plain index instead of a unique key on a serial id, so that a \
+             repeated id does not make `on conflict do nothing` skip a new message."
+                .into(),
+        );
     }
 
     if let Some(lookups) = inbox.policy().partition_count() {

@@ -15,6 +15,7 @@ use super::{
     InboxView, Problem, ProblemKind, Snapshot, Status,
     blockage_rule::Blockages,
     blockages, connections,
+    sequences::Sequences,
     status::{Evidence, judge},
     test_inserts::TestInserts,
 };
@@ -43,6 +44,7 @@ pub(crate) struct Checker {
     cache: Option<Cache>,
     test_inserts: TestInserts,
     blockages: Blockages,
+    sequences: Sequences,
     is_first_check: bool,
     is_only_check: bool,
 }
@@ -87,6 +89,7 @@ impl Checker {
             cache: None,
             test_inserts: TestInserts::new(time_for_tests),
             blockages: Blockages::default(),
+            sequences: Sequences::default(),
             is_first_check: true,
             is_only_check: false,
         }
@@ -146,6 +149,16 @@ impl Checker {
         let mut evidence = self
             .gather_evidence(observation, last_run, applied_settings)
             .await?;
+        let inboxes = &mut evidence.observation.inboxes;
+        let unchecked_sequences = self
+            .sequences
+            .add_defects(
+                &mut self.session,
+                inboxes,
+                &self.statistics,
+                &self.blockages,
+            )
+            .await?;
 
         let inboxd = Command::for_database(&context.database);
         let mut problems = self.test_and_judge(&mut evidence, &inboxd).await?;
@@ -163,6 +176,7 @@ impl Checker {
             untested: untested_reasons.keys().cloned().collect(),
             untested_reasons,
             untestable: self.untestable_inboxes(&observation),
+            unchecked_sequences,
             problems,
             advice: observation.advice(),
             last_run: evidence.last_run,

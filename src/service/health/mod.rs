@@ -15,6 +15,7 @@ mod partition_view;
 mod problem;
 mod remedies;
 mod retention;
+mod sequences;
 #[cfg(test)]
 mod simulation;
 mod snapshot;

@@ -219,6 +219,19 @@ impl Problem {
         )
     }
 
+    /// The problem of a sequence that is behind its ids. It does not stop the test inserts.
+    pub(super) fn lagging_sequence(summary: impl ToString) -> Self {
+        let problem = Self {
+            breaks_inserts: false,
+            ..Self::failing(ProblemKind::Sequence, summary)
+        };
+        problem.detail(
+            "New messages get ids that other rows have, so an update by id can change two rows. \
+             A partition that still has a unique index on the id skips such a message as if it \
+             were a duplicate. Look for repeated ids even after this problem has ended.",
+        )
+    }
+
     /// Whether this reports a removal that has been stuck for a week. Nothing else makes a problem
     /// of these kinds failing.
     pub(crate) fn is_stuck_removal(&self) -> bool {

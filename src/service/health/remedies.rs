@@ -303,12 +303,21 @@ pub(super) fn describe(
                 sql = Sql::join(partitions.iter().map(comments::mark_sql), "; ")
             )),
         ),
-        Defect::ExhaustedSequences(names) => inserts_fail(
+        Defect::ExhaustedSequences(names) => failing(
             Kind::Sequence,
-            format!(
+            "Inserts fail, because the next value does not fit the sequence or its column.",
+            Remedy(format!(
                 "Change the type of the sequence {} and of its column to bigint.",
                 format::list(names)
-            ),
+            )),
+        ),
+        Defect::LaggingSequence(sequence) => (
+            Problem::lagging_sequence(defect).remedy(format!(
+                "{} If your application supplies every id itself, drop the column's default or \
+                 identity instead.",
+                sql_remedy([remedy_sql::advance_sequence(inbox, sequence)])
+            )),
+            None,
         ),
         Defect::UnloggedPartitions(partitions) => failing(
             Kind::Unlogged,

@@ -41,6 +41,9 @@ pub(crate) struct Snapshot {
     /// The inboxes that this process may not test, although another one may.
     #[serde(skip)]
     pub(crate) untestable: Vec<QualifiedName>,
+    /// The inboxes whose sequences this check could not compare with their ids.
+    #[serde(skip)]
+    pub(crate) unchecked_sequences: Vec<QualifiedName>,
     /// The last maintenance run that has finished, even if it took no steps.
     pub(crate) last_run: Option<RunRecord>,
     /// The service's cron pattern, in UTC. `null` on the command line, which cannot know it.
@@ -73,14 +76,15 @@ impl Snapshot {
 
         // If this process may not send a test insert, it must not end the problem that another
         // process has recorded for a failed one.
-        let except = self
-            .untestable
+        let tests = self.untestable.iter().flat_map(|inbox| {
+            [Status::Warning, Status::Failing]
+                .map(|severity| problem::key(ProblemKind::TestInsert, severity, Some(inbox)))
+        });
+        let sequences = self
+            .unchecked_sequences
             .iter()
-            .flat_map(|inbox| {
-                [Status::Warning, Status::Failing]
-                    .map(|severity| problem::key(ProblemKind::TestInsert, severity, Some(inbox)))
-            })
-            .collect();
+            .map(|inbox| problem::key(ProblemKind::Sequence, Status::Failing, Some(inbox)));
+        let except = tests.chain(sequences).collect();
         SeenProblems {
             at: self.observed_at.unwrap_or_else(clock::now),
             problems,

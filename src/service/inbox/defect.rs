@@ -3,6 +3,8 @@
 
 #![deny(clippy::wildcard_enum_match_arm)]
 
+use serde::Deserialize;
+
 use super::{
     Identifier, Index, Inheritance, Key, LoginObstacle, PartitionBy, QualifiedName, SessionSetting,
     TableObject,
@@ -76,6 +78,9 @@ pub(crate) enum Defect {
     UnmarkedPartitions(Vec<QualifiedName>),
     #[error("a sequence has reached its maximum value")]
     ExhaustedSequences(Vec<QualifiedName>),
+    /// Only a health check looks for this, because the catalog does not show it.
+    #[error("a sequence is about to repeat stored ids")]
+    LaggingSequence(LaggingSequence),
     #[error("a partition is unlogged")]
     UnloggedPartitions(Vec<QualifiedName>),
     #[error("forced row-level security hides stored messages from the guard trigger")]
@@ -140,6 +145,7 @@ impl Defect {
             | Self::PartitionConstraints(_)
             | Self::UnmarkedPartitions(_)
             | Self::ExhaustedSequences(_)
+            | Self::LaggingSequence(_)
             | Self::UnloggedPartitions(_)
             | Self::ForcedRowSecurity
             | Self::DefaultPartition(_)
@@ -207,6 +213,19 @@ impl GuardDefect {
             Self::Renamed | Self::Privileges => false,
         }
     }
+}
+
+/// A sequence whose next values are stored already. See `sql/partitions/ids_ahead.sql`.
+#[derive(Debug, Clone, PartialEq, Eq, Deserialize, thiserror::Error)]
+#[error("the sequence {name} is about to repeat stored values of the column {column}")]
+pub(crate) struct LaggingSequence {
+    pub(crate) name: QualifiedName,
+    pub(crate) column: Identifier,
+    /// The sequence's values are the multiples of `step`, plus `remainder`.
+    pub(crate) step: i64,
+    pub(crate) remainder: i64,
+    /// The sequence must not be moved beyond this value. `None` if no stored id is beyond it.
+    pub(crate) bound: Option<i64>,
 }
 
 /// The access that one role lacks.

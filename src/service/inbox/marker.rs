@@ -23,9 +23,9 @@ const PARTITION_VERSION: u32 = 3;
 const OLDEST_VERSION: u32 = 3;
 
 /// The revision of the functions that inboxd installs for an inbox. Raise it whenever their SQL
-/// or their comments change. A run replaces the functions of an older revision, and refuses those
-/// of a newer one.
-pub(crate) const REVISION: u32 = 5;
+/// or their comments change, or if an older program would harm the partitions. A run replaces the
+/// functions of an older revision, and refuses those of a newer one.
+pub(crate) const REVISION: u32 = 6;
 
 /// Formats state as one line of an SQL comment: `Managed by inboxd: {JSON}`.
 pub(crate) fn encode(state: &impl Serialize) -> String {

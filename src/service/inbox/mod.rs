@@ -33,7 +33,7 @@ mod wraparound;
 pub(crate) use self::{
     attachments::NewAttachments,
     day::Day,
-    defect::{Defect, GuardDefect, Likeness, LostAccess, MissingAccess},
+    defect::{Defect, GuardDefect, LaggingSequence, Likeness, LostAccess, MissingAccess},
     doubled::Doubled,
     expiry::{Expiry, GracePeriod, Stuck},
     facts::{

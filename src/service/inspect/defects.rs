@@ -219,7 +219,8 @@ fn other_unique_indexes(table: &Parent, key: &Key, stored: &StoredPolicy) -> Opt
             continue;
         }
         // The oldest indexes come first, and `other_keys` of them were there from the start.
-        let added = key.other_indexes(partition).skip(stored.other_keys);
+        let accepted = stored.other_keys.max(partition.serial_indexes.len());
+        let added = key.other_indexes(partition).skip(accepted);
         let unsupported = partition
             .unique_indexes
             .iter()

@@ -6,8 +6,8 @@ use std::collections::BTreeSet;
 
 use super::{Sql, key_sql, sql};
 use crate::service::inbox::{
-    Column, Identifier, Inbox, Index, Inheritance, Key, LoginObstacle, LostAccess, MissingAccess,
-    Partition, QualifiedName, SessionSetting, Stage, marker,
+    Column, Identifier, Inbox, Index, Inheritance, Key, LaggingSequence, LoginObstacle, LostAccess,
+    MissingAccess, Partition, QualifiedName, SessionSetting, Stage, marker,
 };
 
 pub(crate) fn rename_day_column(inbox: &QualifiedName, name: &Identifier) -> Sql {
@@ -20,6 +20,51 @@ pub(crate) fn rename_day_column(inbox: &QualifiedName, name: &Identifier) -> Sql
 
 pub(crate) fn set_logged(partition: &QualifiedName) -> Sql {
     sql!("alter table {partition} set logged", partition)
+}
+
+/// Moves a sequence past the stored ids. It never moves it back, however late it is run, and it
+/// keeps the series of values, which may alternate with that of another server.
+pub(crate) fn advance_sequence(table: &QualifiedName, sequence: &LaggingSequence) -> Sql {
+    let (column, step) = (&sequence.column, sequence.step);
+    let [further, furthest, is_within] = match step {
+        0.. => ["greatest", "max", "<="],
+        ..0 => ["least", "min", ">="],
+    }
+    .map(Sql::fixed);
+
+    let mut conditions = Vec::new();
+    if let Some(bound) = sequence.bound {
+        conditions.push(sql!(
+            "{column} {is_within} {bound}",
+            column,
+            is_within,
+            bound
+        ));
+    }
+    if step.unsigned_abs() > 1 {
+        let first = sequence.remainder;
+        conditions.push(sql!(
+            "mod({column} - {first}, {step}) = 0",
+            column,
+            first,
+            step
+        ));
+    }
+    let filter = if conditions.is_empty() {
+        Sql::default()
+    } else {
+        sql!(" where {all}", all = Sql::join(conditions, " and "))
+    };
+    sql!(
+        "select setval({name}, {further}({furthest}({column})::bigint, nextval({name}))) \
+         from {table}{filter}",
+        name = sequence.name.quoted(),
+        further,
+        furthest,
+        column,
+        table,
+        filter,
+    )
 }
 
 pub(crate) fn open_database(name: &Identifier, is_disallowed: bool, is_limit_zero: bool) -> Sql {

@@ -317,7 +317,7 @@ async fn warnings(scenario: &Scenario, flags: &[&str]) -> Vec<String> {
 async fn a_warning_needs_a_reason_in_the_table_or_its_statistics() {
     let scenario = Scenario::empty().await;
     let usual = "create table inbox (id uuid primary key default gen_random_uuid(),
-            number serial unique, event text unique, attempts int default 0);
+            number serial unique, event text not null unique, attempts int default 0);
         insert into inbox (id, event) select gen_random_uuid(), generate_series(1, 100);
         update inbox set attempts = 1; update inbox set attempts = 2";
     scenario.app.psql(usual).await.unwrap();

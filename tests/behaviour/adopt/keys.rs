@@ -1,5 +1,7 @@
 //! Which key `inboxd adopt` chooses, and what becomes of the table's other unique keys.
 
+mod serial_ids;
+
 use super::*;
 
 #[tokio::test]
@@ -33,6 +35,39 @@ async fn the_key_is_chosen_only_if_no_other_could_be_meant() {
         };
         assert_eq!(answer, expected, "{columns}: {plan}");
         assert_eq!(plan["answer"] == "ready", expected.is_ok(), "{plan}");
+    }
+}
+
+#[tokio::test]
+async fn a_key_that_can_be_null_gets_a_warning_or_is_refused_if_its_nulls_were_equal() {
+    let scenario = Scenario::empty().await;
+    let table = "create table inbox (account int, event_id text not null,
+        constraint ordinary unique (account, event_id))";
+    scenario.app.execute(table).await;
+    let dry_run = ["adopt", "--inbox=inbox", "--dry-run"];
+    let warning = "the message key (account, event_id) can be null";
+    assert!(scenario.ok(&dry_run).await.stdout.contains(warning));
+    if scenario.admin.lacks("nulls not distinct", 15).await {
+        return;
+    }
+
+    // An ordinary key beside the other one does not help.
+    let adopt = ["adopt", "--inbox=inbox", "--yes"];
+    for change in [
+        "add unique nulls not distinct (account, event_id)",
+        "drop constraint ordinary",
+    ] {
+        let migration = format!("alter table inbox {change}");
+        scenario.app.execute(&migration).await;
+        let refused = scenario.inboxd(&adopt).run().await;
+        refused.fails(1, "Make account `not null`");
+    }
+    let advice = "alter table inbox alter account set not null";
+    scenario.app.execute(advice).await;
+    assert!(!scenario.ok(&adopt).await.stdout.contains(warning));
+    let deliver = "insert into inbox values (0, 'a') on conflict do nothing";
+    for rows in [1, 0] {
+        assert_eq!(attempt(&scenario.app, deliver).await, Ok(rows));
     }
 }
 

@@ -119,7 +119,7 @@ async fn grants_checks_keys_policies_and_sequences_follow_to_the_new_partitions(
         ("insert into inbox (topic) values ('unknown')", Err("23503")),
         (
             "insert into inbox (id, topic) overriding system value values (20, 'test')",
-            Err("23505"),
+            Ok(1),
         ),
         ("insert into inbox (topic) values (null)", Err("42501")),
         ("delete from inbox", Err("42501")),

@@ -1,15 +1,18 @@
-//! Finds the rows that cannot move into one table. A further unique key of an inbox holds within a
-//! partition only, and a constraint that is `not valid` is checked for the first time when a row
-//! moves.
+//! Finds the rows that cannot move into one table. A further unique key of an inbox holds at most
+//! within a partition, and a constraint that is `not valid` is checked for the first time when a
+//! row moves.
 
 use serde::Deserialize;
 
 use super::pin::{self, Target};
 use crate::service::{
-    adopt::report::{Finding, Report},
+    adopt::{
+        refusals::check_sequences,
+        report::{Finding, Report},
+    },
     error::{Error, ErrorKind, Result},
     format,
-    inbox::Inbox,
+    inbox::{Column, Identifier, Inbox},
     postgres::{
         Session, Sql,
         catalog::{self, Unvalidated},
@@ -23,10 +26,11 @@ struct UniqueKey {
     columns: String,
     predicate: String,
     has_equal_nulls: bool,
+    column_names: Vec<Identifier>,
 }
 
-/// Finds rows of different partitions that would violate a unique key of the target. Returns a few
-/// examples for each key, as findings. It reads all partitions.
+/// Finds the rows that would violate a unique key of the target, and the sequences that are about
+/// to. Returns a few examples for each key, as findings. It reads all partitions.
 pub(super) async fn check_unique_keys(
     session: &mut Session,
     inbox: &Inbox,
@@ -37,7 +41,7 @@ pub(super) async fn check_unique_keys(
         .read_catalog(sql_file!("catalog/unique_keys"), &input)
         .await?;
 
-    let mut findings = Vec::new();
+    let mut findings = check_sequences(session, &inbox.parent, &inbox.key).await?;
     for key in keys {
         let query = sql!(
             sql_file!("adopt/find_clashes"),
@@ -50,13 +54,25 @@ pub(super) async fn check_unique_keys(
         let examples: Vec<String> = scan_limit::fetch_json(session, &inbox.parent, query).await?;
 
         let columns = &key.columns;
+        let mut names = key.column_names.iter();
+        let is_serial =
+            |name: &&Identifier| inbox.parent.column(name).is_some_and(Column::is_serial);
+        let remedy = match names.find(is_serial) {
+            // These are different messages, and a deleted one would be processed again.
+            Some(id) => format!(
+                "Give all but one of these rows a new id, with `update {} set {id} = default \
+                 where CONDITION`",
+                inbox.name()
+            ),
+            None => "Delete or change all but one of these rows".into(),
+        };
         for rows in examples {
             findings.push(Finding::change(
                 format!(
-                    "({columns}) must be unique in the ordinary table, but several partitions have \
-                     the value {rows}"
+                    "({columns}) must be unique in the ordinary table, but several rows have the \
+                     value {rows}"
                 ),
-                "Delete or change all but one of these rows",
+                &remedy,
             ));
         }
     }

@@ -3,12 +3,12 @@
 //! so that a part which they forget becomes a difference.
 
 use super::{
-    description::{Description, Kind},
+    description::{Description, Kind, Part},
     original::Original,
 };
 use crate::service::{
     error::Result,
-    inbox::{Parent, QualifiedName, Relation},
+    inbox::{Index, Parent, QualifiedName, Relation},
     postgres::Session,
 };
 
@@ -61,7 +61,7 @@ impl Expected {
         let (recorded, implied_keys) = match original {
             Some(original) => (original.parts, original.implied_keys),
             None => (
-                keys_of_partition(&current, &partition.name, &parent.name),
+                keys_of_partition(&current, partition, &parent.name),
                 Vec::new(),
             ),
         };
@@ -160,15 +160,31 @@ fn merge_descriptions(
     table
 }
 
+/// Finds one of [`Relation::serial_indexes`] in the description of its partition. If a later index
+/// of the inbox has taken it over, it is described under that name.
+pub(super) fn serial_index<'a>(partition: &'a Description, index: &Index) -> Option<&'a Part> {
+    let mut parts = partition.of_kind(Kind::Index);
+    parts.find(|part| part.name == index.origin.name.0)
+}
+
 /// The keys for an inbox without a record: `inbox_2027_03_01_pkey` becomes `inbox_pkey`.
 fn keys_of_partition(
-    partition: &Description,
-    partition_name: &QualifiedName,
+    current: &Description,
+    partition: &Relation,
     inbox_name: &QualifiedName,
 ) -> Description {
     let mut keys = Description::default();
-    for mut key in partition.of_kind(Kind::Key).cloned() {
-        if let Some(suffix) = key.name.strip_prefix(&partition_name.name) {
+    for (number, index) in (1..).zip(&partition.serial_indexes) {
+        if let Some(plain) = serial_index(current, index) {
+            keys.set(Part {
+                kind: Kind::Key,
+                name: inbox_name.with_suffix(&format!("serial_key{number}")).name,
+                definition: format!("unique index {}", plain.definition),
+            });
+        }
+    }
+    for mut key in current.of_kind(Kind::Key).cloned() {
+        if let Some(suffix) = key.name.strip_prefix(&partition.name.name) {
             let room = MAX_NAME_BYTES - suffix.len();
             let prefix = &inbox_name.name[..inbox_name.name.floor_char_boundary(room)];
             key.name = format!("{prefix}{suffix}");

@@ -42,9 +42,11 @@ pub(crate) struct Parent {
     pub(crate) policy_comment: Option<String>,
     pub(crate) columns: Vec<Column>,
     pub(crate) grants: Vec<Grant>,
-    /// The sequences of the table's columns that have reached their maximum, so inserts fail.
+    /// The sequences of the table's columns whose next value is out of range, so inserts fail.
     #[serde(skip)]
     pub(crate) exhausted_sequences: Vec<QualifiedName>,
+    /// The columns that have a sequence, and an index in each partition, with that sequence.
+    pub(crate) indexed_sequences: Vec<(Identifier, QualifiedName)>,
     #[serde(skip)]
     pub(crate) roles: Vec<RoleFacts>,
     pub(crate) tablespace: Option<Identifier>,
@@ -198,6 +200,12 @@ impl Parent {
 
     pub(crate) fn column(&self, name: &Identifier) -> Option<&Column> {
         self.columns.iter().find(|column| column.name == *name)
+    }
+
+    /// Whether one of the index's columns is a serial or an identity column.
+    pub(crate) fn has_serial_in(&self, index: &Index) -> bool {
+        let mut columns = index.columns.iter().filter_map(|name| self.column(name));
+        columns.any(Column::is_serial)
     }
 
     pub(crate) fn day_column(&self) -> Option<&Column> {
@@ -402,6 +410,23 @@ pub(crate) struct Column {
 }
 
 impl Column {
+    /// Whether the column is a serial or an identity column.
+    pub(crate) fn is_serial(&self) -> bool {
+        let default = self.default.as_deref().unwrap_or_default();
+        self.is_identity || default.starts_with("nextval(")
+    }
+
+    /// The largest id that a sequence can give the column. `None` unless it is a serial number.
+    pub(crate) fn largest_serial_id(&self) -> Option<i64> {
+        match self.base_type.name.as_str() {
+            _ if !self.is_serial() => None,
+            "int2" => Some(i16::MAX.into()),
+            "int4" => Some(i32::MAX.into()),
+            "int8" | "numeric" => Some(i64::MAX),
+            _ => None,
+        }
+    }
+
     pub(crate) fn is_uuid(&self) -> bool {
         self.base_type.schema == "pg_catalog" && self.base_type.name == "uuid"
     }

@@ -28,6 +28,8 @@ pub(crate) struct Relation {
     pub(crate) has_outgrown_statistics: bool,
     pub(crate) index_count: u64,
     pub(crate) unique_indexes: Vec<Index>,
+    /// The plain indexes that a partition has instead of an adopted table's serial keys.
+    pub(crate) serial_indexes: Vec<Index>,
     pub(crate) is_unlogged: bool,
     /// Triggers cloned from the parent are listed only if enabled differently from the original.
     pub(crate) triggers: Vec<Trigger>,
@@ -119,7 +121,7 @@ impl<Text: AsRef<str>> From<Text> for PartitionBound {
     }
 }
 
-/// A table's index. For an inbox, only unique indexes and exclusion constraints are read.
+/// A table's index. For an inbox, only those of keys and exclusion constraints are read.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Deserialize)]
 #[serde(default)]
 pub(crate) struct Index {

@@ -2,12 +2,14 @@
 
 pub(crate) mod blockers;
 mod empty_tables;
+mod sequences;
 mod server;
 pub(crate) mod stalls;
 pub(crate) mod statistics;
 mod tables;
 
 pub(crate) use self::{
+    sequences::{Patience, lagging_sequences},
     server::{
         Connections, ServerState, connections, may_create_in, recent_wraparound, require_roles,
         restore_clients, server_state, today,

@@ -34,6 +34,15 @@ pub(crate) fn create_for_day_sql(inbox: &Inbox, day: Day) -> Vec<Sql> {
 
 /// Creates a partition as a separate table, with its unique keys. Attaching adds the other indexes.
 pub(crate) fn create_sql(target: &Target, inbox: &Inbox) -> Vec<Sql> {
+    create_with_indexes_sql(target, inbox, &[])
+}
+
+/// Like [`create_sql`], with copies of these indexes, so that attaching need not build them.
+pub(crate) fn create_with_indexes_sql(
+    target: &Target,
+    inbox: &Inbox,
+    plain_indexes: &[QualifiedName],
+) -> Vec<Sql> {
     let parent = &inbox.parent;
     let partition = &target.partition;
     let mut statements = create_table_sql(target, inbox);
@@ -54,7 +63,7 @@ pub(crate) fn create_sql(target: &Target, inbox: &Inbox) -> Vec<Sql> {
         .iter()
         .max_by_key(|other| other.range())
     {
-        statements.extend(copy_other_keys_sql(partition, newest, inbox));
+        statements.extend(copy_indexes_sql(partition, newest, inbox, plain_indexes));
         statements.extend(alter::copy_storage_parameters_sql(partition, newest));
     }
 
@@ -102,31 +111,40 @@ fn create_table_sql(target: &Target, inbox: &Inbox) -> Vec<Sql> {
     statements
 }
 
-/// Copies an adopted table's extra unique keys to a new partition, unless the parent has them.
-/// `None` if there are none to copy.
-fn copy_other_keys_sql(partition: &QualifiedName, newest: &Relation, inbox: &Inbox) -> Option<Sql> {
-    // The oldest indexes come first. Copy only those that the table had when it became an inbox.
-    let indexes = inbox
-        .key
-        .other_indexes(newest)
-        .take(inbox.stored.other_keys)
-        .filter(|index| index.origin.table != *inbox.name())
-        .map(|index| &index.name);
-    copy_indexes_sql(partition, indexes)
-}
-
-/// Gives a new partition indexes like these. `None` if there are none.
-pub(crate) fn copy_indexes_sql<'a>(
+/// Copies `plain_indexes` and an adopted table's further keys to a new partition, unless the parent
+/// has those keys. `None` if there is nothing to copy.
+///
+/// A key on a serial id becomes a plain index, because a new message with a repeated id would be
+/// skipped like a duplicate. An id can be corrected afterwards, but a skipped message is gone.
+fn copy_indexes_sql(
     partition: &QualifiedName,
-    indexes: impl IntoIterator<Item = &'a QualifiedName>,
+    newest: &Relation,
+    inbox: &Inbox,
+    plain_indexes: &[QualifiedName],
 ) -> Option<Sql> {
-    let indexes: Vec<String> = indexes.into_iter().map(QualifiedName::quoted).collect();
+    let mut indexes: Vec<String> = plain_indexes.iter().map(QualifiedName::quoted).collect();
+    let mut serial_keys = Vec::new();
+    // The oldest indexes come first. Copy only those that the table had when it became an inbox.
+    let keys = inbox.key.other_indexes(newest);
+    for index in keys.take(inbox.stored.other_keys) {
+        let is_plain = newest.serial_indexes.contains(index);
+        if !is_plain && index.origin.table == *inbox.name() {
+            continue;
+        }
+        if is_plain || inbox.parent.has_serial_in(index) {
+            serial_keys.push(index.name.quoted());
+        }
+        indexes.push(index.name.quoted());
+    }
+
     if indexes.is_empty() {
         return None;
     }
     Some(sql!(
         sql_file!("partitions/copy_indexes"),
         indexes,
+        serial_keys,
+        inbox = inbox.name().quoted(),
         partition = partition.quoted()
     ))
 }

@@ -53,12 +53,14 @@ mod tests {
 
     /// The SHA-256 of [`installed_sql`] in each revision, from 1 on. Never change the entry of a
     /// revision that was released. Revision 4 has changed only the comments on the functions, and
-    /// its entry does not cover the function of a hold.
+    /// its entry does not cover the function of a hold. Revision 6 has changed only the indexes of
+    /// new partitions.
     const REVISIONS: [&str; REVISION as usize] = [
         "81cc4c3e5c2212e182d43b204e42a725c05033a30fde2e43d5d80eb0eeffc5af",
         "f8567a81e5b27d0877de03186f5c9b4dbbb29090259957556ea4a5dbec408de7",
         "0e33b05a38d36d0198c58758ae3c039dc1cce9310f459b9ae20b51b2b58dda45",
         "0e33b05a38d36d0198c58758ae3c039dc1cce9310f459b9ae20b51b2b58dda45",
+        "791465d14731bd925a1f0330af00abf4a3abc1a184cab8f5d665108da24d516a",
         "791465d14731bd925a1f0330af00abf4a3abc1a184cab8f5d665108da24d516a",
     ];
 

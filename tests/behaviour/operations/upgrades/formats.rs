@@ -7,7 +7,7 @@ use crate::support::{
     Server,
     filter::{check_filter, without_guard},
     indexes::NOT_RECOGNISED,
-    scenario::{insert_id, later_message_id},
+    scenario::{attempt_and_roll_back, insert_id, later_message_id},
     traffic::{CREATE_WORK, Claim, Traffic, usual_claim},
 };
 
@@ -15,11 +15,14 @@ use crate::support::{
 const VERSION_0_8: &str = include_str!("../../fixtures/version_0_8.sql");
 
 /// Each also has the adopted table `orders`, the consumer role `billing`, and a shortened policy.
-const REVISIONS: [&str; 4] = [
+/// In the last two, `orders` has a serial primary key.
+const REVISIONS: [&str; 6] = [
     include_str!("../../fixtures/revision_2.sql"),
     include_str!("../../fixtures/revision_3.sql"),
     include_str!("../../fixtures/revision_4.sql"),
     include_str!("../../fixtures/revision_5.sql"),
+    include_str!("../../fixtures/version_0_14.sql"),
+    include_str!("../../fixtures/revision_6.sql"),
 ];
 
 /// One day is held, and one is released. Each has three messages, of which one has been saved.
@@ -84,7 +87,7 @@ async fn the_inboxes_of_version_0_8_are_taken_over_under_traffic_with_their_filt
     assert_eq!(init.steps().len(), 3, "{init:?}");
     assert_eq!(init.done("save_held_rows"), ["inbox_2027_03_01"]);
     assert_eq!(init.done("upgrade"), ["events", "inbox"]);
-    assert_eq!(guard_state(&scenario).await["revision"], 5);
+    assert_eq!(guard_state(&scenario).await["revision"], 6);
     let has_owners_rights = "select prosecdef from pg_proc where proname ~ '^keep_while_'";
     assert!(!scenario.app.value::<bool>(has_owners_rights).await);
     assert_eq!(init.json()["status"]["problems"], json!([]));
@@ -112,7 +115,9 @@ async fn the_data_of_each_revision_opens_whole_while_consumers_insert() {
         },
     ];
     for dump in REVISIONS {
-        let scenario = restore(Scenario::empty().await, dump).await;
+        // With two indexes, the 90 days of `orders` need a larger lock table.
+        let server = Server::start(&[("max_locks_per_transaction", "128")]);
+        let scenario = restore(Scenario::on(server).await, dump).await;
         let billing = scenario.admin.as_role("billing");
         let mut traffics = Vec::new();
         for (number, claim) in claims.into_iter().enumerate() {
@@ -162,6 +167,14 @@ async fn the_data_of_each_revision_opens_whole_while_consumers_insert() {
         assert_eq!(saved, Ok(has_saved_row.into()));
         assert!(!scenario.exists("inbox_2027_03_02").await);
         assert!(!scenario.exists("events_2027_03_01").await);
+        if dump.contains("orders_id_seq") {
+            let repeat = "insert into orders (id, message_id)
+                values (1000000, gen_random_uuid()), (1000000, gen_random_uuid())";
+            assert_eq!(attempt_and_roll_back(&billing, repeat).await, Ok(2));
+            let index = "select from pg_indexes
+                where tablename = 'orders_2027_03_07' and indexdef ~ '\\(id\\)'";
+            assert_eq!(attempt(&billing, index).await, Ok(1));
+        }
         scenario.ok(&["adopt", "--undo", "--inbox=orders"]).await;
     }
 }
