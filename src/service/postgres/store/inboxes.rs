@@ -8,6 +8,7 @@ use serde::Deserialize;
 use serde_json::json;
 use uuid::Uuid;
 
+use super::problems::GAP_KEY_PREFIX;
 use crate::service::{
     inbox::{Inbox, Policy, QualifiedName, StoredPolicy},
     inspect::Record,
@@ -131,11 +132,12 @@ pub(crate) fn hand_over_sql(id: Uuid, inbox: &Inbox) -> Sql {
         "update inboxd.inboxes set id = {new_id}, exact_at = null, postponed_since = null
          where id = {id};
          update inboxd.problems set key = replace(key, {id}::text, {new_id}::text), inbox = {name}
-         where key ^@ ('exposure/' || {id});
+         where key ^@ ({GAP_KEY_PREFIX} || {id});
          delete from inboxd.partitions where inbox = {id}",
         id,
         new_id = inbox.stored.id,
         name = inbox.name().to_string(),
+        GAP_KEY_PREFIX,
     )
 }
 
@@ -144,8 +146,9 @@ pub(crate) fn delete_sql(id: Uuid) -> Sql {
     // The keys of the gap and of the rows of `marks.rs` begin with `problems::gap_key`.
     sql!(
         "with gone as (delete from inboxd.inboxes where id = {id} returning id),
-           exposure as (delete from inboxd.problems using gone where key ^@ ('exposure/' || id))
+           gap as (delete from inboxd.problems using gone where key ^@ ({GAP_KEY_PREFIX} || id))
          delete from inboxd.partitions where inbox = {id}",
-        id
+        id,
+        GAP_KEY_PREFIX
     )
 }

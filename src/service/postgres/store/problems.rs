@@ -13,7 +13,7 @@ use crate::service::{
     postgres::{Event, Level, Sql, sql},
 };
 
-const GAP_KEY_PREFIX: &str = "exposure/";
+pub(super) const GAP_KEY_PREFIX: &str = "exposure/";
 
 /// The start time of a gap, if it is unknown since when duplicates could get in.
 pub(crate) const UNKNOWN_TIME: DateTime<Utc> = DateTime::UNIX_EPOCH;
@@ -77,8 +77,9 @@ pub(super) fn select_sql() -> Sql {
              as is_failed_test
          from inboxd.problems as problem
          left join inboxd.problems as test on test.key = problem.key || '/test'
-         where problem.key not like 'exposure/%/%'
-         order by problem.since, problem.title"
+         where problem.key not like ({GAP_KEY_PREFIX} || '%/%')
+         order by problem.since, problem.title",
+        GAP_KEY_PREFIX
     )
 }
 
