@@ -1,6 +1,9 @@
 -- keyless_copies: the tables that use an inbox's default for inbox_day, and store rows without a
--- unique key, as after `create table copy (like inbox including all)`. A key with inbox_day does
--- not count, because it accepts the same message on another day.
+-- unique key for their messages, as after `create table copy (like inbox including all)`.
+--
+-- A unique index counts if it has a column of the inbox's message key, or if the copy has no such
+-- column. It must have no other column that the server fills, such as inbox_day or a serial id,
+-- because that accepts the same message again.
 --
 -- A partitioned table is judged by its partitions, so an archive of an inbox's partitions has keys.
 -- This query must never wait for a lock. `offset 0` makes each step a lookup in an index.
@@ -10,8 +13,15 @@ with recursive day_function as materialized (
     and starts_with(description, 'Managed by inboxd')
     and (select proname ~ '_day$' from pg_proc where oid = objoid)
 ),
-tree (copy, oid) as (
-  select adrelid, adrelid
+tree (copy, oid, message_key) as (
+  -- The guard's signature begins as in "public.inbox (tenant, id) of (".
+  select adrelid, adrelid, array(
+    select string_to_table(translate(
+      substring(obj_description(guard.oid, 'pg_proc') from '"signature":".*? \((.*?)\) of \('),
+      '\"', ''), ', ')
+    from pg_proc as day join pg_proc as guard using (pronamespace)
+    where day.oid = day_function.oid and guard.proname = (left(day.proname, -3) || 'guard')::name
+  )
   from day_function
   cross join lateral (
     select objid from pg_depend
@@ -30,7 +40,7 @@ tree (copy, oid) as (
       offset 0
     )
   union all
-  select copy, inhrelid
+  select copy, inhrelid, message_key
   from tree, lateral (select inhrelid from pg_inherits where inhparent = tree.oid offset 0) as child
 )
 select distinct (
@@ -39,10 +49,17 @@ select distinct (
 from tree
 where (select relkind = 'r' from pg_class where oid = tree.oid) and not exists (
   select from pg_index
-  where indrelid = tree.oid and indisunique and indisvalid and indpred is null and not exists (
-    select from pg_attribute
-    where attrelid = indrelid and attname = 'inbox_day'
-      and attnum = any ((indkey::smallint[])[:indnkeyatts - 1])
+  where indrelid = tree.oid and indisunique and indisvalid and indpred is null and (
+    select (bool_or(is_indexed and is_key) or not bool_or(is_key) or indexprs is not null)
+      and not bool_or(is_indexed and is_filled and not is_key)
+    from (
+      select attname = any (message_key) as is_key, atthasdef or attidentity <> '' as is_filled,
+        attname in (
+          select attname from pg_attribute
+          where attrelid = indrelid and attnum = any ((indkey::smallint[])[:indnkeyatts - 1])
+        ) as is_indexed
+      from pg_attribute where attrelid = copy
+    ) as of_copy
   )
   offset 0
 )

@@ -31,6 +31,29 @@ async fn a_service_names_a_copy_until_it_has_a_key_or_another_default() {
 }
 
 #[tokio::test]
+async fn only_a_key_on_the_messages_ends_the_warning_about_a_copy() {
+    let scenario = Scenario::empty().await;
+    let table = r#"create table inbox ("Event Id" uuid primary key default gen_random_uuid())"#;
+    scenario.app.execute(table).await;
+    adopt(&scenario, "inbox").await;
+
+    let copies = r#"
+        create table a (id bigserial primary key, like inbox including defaults);
+        create table b (id int generated always as identity unique, like inbox including all);
+        create table c (id uuid primary key, like inbox including all);
+        create table d (id serial, like inbox including all, unique (id, "Event Id"));
+
+        create table e (id serial primary key, like inbox including all, unique ("Event Id"));
+        create table f (tenant int, like inbox including all, unique (tenant, "Event Id"));
+        create table g (like inbox including all, unique ("Event Id"));
+        alter table g rename "Event Id" to other;
+        alter table g alter other drop default"#;
+    scenario.app.execute(copies).await;
+    let keyless = ["public.a", "public.b", "public.c", "public.d"];
+    assert_eq!(named(&scenario).await, keyless);
+}
+
+#[tokio::test]
 async fn a_copy_gets_no_step_and_stops_none() {
     let scenario = Scenario::inbox_with(&["--ahead=1"]).await;
     scenario.app.execute(COPY).await;
