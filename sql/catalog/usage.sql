@@ -75,7 +75,9 @@ rate as (
 select
   -- Prefer reltuples: a crash resets n_live_tup, and an analyze after a bulk load can double it.
   case when reltuples > 0 then reltuples::bigint else n_live_tup end as rows,
-  reltuples >= 0 as is_analyzed,
+  -- A vacuum or an index build sets reltuples too, but leaves the columns without statistics.
+  (reltuples = 0 or exists (table attribute))
+    and pg_relation_size(oid) / current_setting('block_size')::int / 2 <= relpages as is_analyzed,
   pg_table_size(oid) as table_bytes,
   (select coalesce(json_object_agg(attname, avg_width), '{}') from attribute) as column_bytes,
   -- A row has a header of 24 bytes, 4 bytes for inbox_day, padding, and a pointer of 4 bytes.

@@ -14,6 +14,7 @@ use crate::service::{
 #[derive(Deserialize)]
 pub(super) struct Usage {
     pub(super) rows: i64,
+    /// Whether the columns have statistics, and the table has not doubled in size since then.
     pub(super) is_analyzed: bool,
     pub(super) table_bytes: i64,
     /// `None` without the statistics of a time column, or if those of several disagree.

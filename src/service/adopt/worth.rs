@@ -14,8 +14,9 @@ const MANY_ROWS_PER_DAY: i64 = 1_000_000;
 /// An adoption is recommended from this number of rows within the retention on.
 const MANY_ROWS: i64 = 10_000_000;
 
-/// A smaller table has fewer than [`MANY_ROWS_PER_DAY`] rows, whatever its statistics are.
-const SMALL_TABLE_BYTES: i64 = 30_000_000;
+/// No statistics can show more rows a day than a table has bytes, divided by this. A row takes over
+/// 24 bytes, and `usage.sql` counts the table as at least a twelfth of a day.
+const MIN_BYTES_PER_DAILY_ROW: i64 = 2;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, strum::Display)]
 #[serde(rename_all = "snake_case")]
@@ -32,8 +33,8 @@ pub(crate) enum Recommendation {
     )]
     YesWithMoreMemory,
     #[strum(
-        to_string = "none, because the table has no statistics. Run `analyze` on the table, and \
-                     repeat the dry run."
+        to_string = "none, because the table has no statistics, or has outgrown them. Run \
+                     `analyze` on the table, and repeat the dry run."
     )]
     Unknown,
     #[serde(rename = "unknown")]
@@ -74,7 +75,12 @@ fn recommend(usage: &Usage, volume: Volume, partition_by: PartitionBy) -> Worth 
 
     let is_large =
         |per_day| per_day >= MANY_ROWS_PER_DAY || per_day * volume.retention_days >= MANY_ROWS;
-    if is_large(volume.per_day) {
+    if !usage.is_analyzed && is_large(usage.table_bytes / MIN_BYTES_PER_DAILY_ROW) {
+        Worth {
+            recommendation: Recommendation::Unknown,
+            reasons: Vec::new(),
+        }
+    } else if is_large(volume.per_day) {
         let mut reasons = vec![size];
         let mut recommendation = Recommendation::Yes;
         // A UUIDv7 inbox has no filter, and its ids use only the newest pages of the index.
@@ -88,23 +94,18 @@ fn recommend(usage: &Usage, volume: Volume, partition_by: PartitionBy) -> Worth 
             recommendation,
             reasons,
         }
-    } else if usage.is_analyzed && usage.rate.is_none() && is_large(usage.rows) {
+    } else if usage.rate.is_none() && is_large(usage.rows) {
         // A cleanup job may keep the rows of only one day.
         Worth {
             recommendation: Recommendation::UnknownRate,
             reasons: Vec::new(),
         }
-    } else if usage.is_analyzed || usage.table_bytes < SMALL_TABLE_BYTES {
+    } else {
         let advice = "An ordinary table with a nightly DELETE is simpler, and its inserts are \
                       faster. See docs/alternatives.md.";
         Worth {
             recommendation: Recommendation::No,
             reasons: vec![size, advice.into()],
-        }
-    } else {
-        Worth {
-            recommendation: Recommendation::Unknown,
-            reasons: Vec::new(),
         }
     }
 }
@@ -185,6 +186,8 @@ mod tests {
             (7_000_000, None, 30, true, Recommendation::UnknownRate),
             (300_000, None, 30, true, Recommendation::No),
             (0, None, 7, false, Recommendation::Unknown),
+            (900_000, None, 7, false, Recommendation::Unknown),
+            (50_000_000, None, 7, false, Recommendation::Unknown),
         ] {
             let usage = Usage {
                 is_analyzed,

@@ -186,3 +186,40 @@ async fn with_two_time_columns_the_rate_is_right_or_unknown() {
         assert!(forecast.to_string().contains(origin), "{forecast}");
     }
 }
+
+#[tokio::test]
+#[ignore = "slow"]
+async fn a_table_that_may_be_large_gets_no_recommendation_without_statistics() {
+    let scenario = Scenario::empty().await;
+    let table = "create table inbox (id int, at timestamptz) with (autovacuum_enabled = off)";
+    scenario.app.execute(table).await;
+    let load = |from: u32, to: u32| {
+        format!(
+            "insert into inbox select id, now() - id * interval '1 ms'
+             from generate_series({from}, {to}) as id"
+        )
+    };
+
+    // The index build counts the rows, but gathers no statistics.
+    for (change, answer) in [
+        (
+            load(1, 40_000) + "; alter table inbox add unique (id)",
+            "unknown",
+        ),
+        ("analyze inbox".into(), "no"),
+        (load(40_001, 100_000), "unknown"),
+        ("analyze inbox".into(), "yes"),
+    ] {
+        scenario.app.execute(&change).await;
+        let dry_run = [
+            "adopt",
+            "--inbox=inbox",
+            "--dry-run",
+            "--json",
+            "--retention=14d",
+        ];
+        let worth = scenario.ok(&dry_run).await.json()["worth"].take();
+        let given = worth["answer"].as_str().unwrap();
+        assert!(given.starts_with(answer), "{change}: {worth}");
+    }
+}
