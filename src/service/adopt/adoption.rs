@@ -11,10 +11,11 @@ use super::{
     breaking_statements::{Search, Visibility},
     choose_key::choose_key,
     facts::Source,
+    former_holds::describe_former_saved_rows,
     manage,
     plan::AdoptionPlan,
     replace,
-    report::Readiness,
+    report::{Finding, Readiness},
     step::{apply_last_step, check_maintenance, lock_adoptions},
     stored_rows,
     traffic::{Confirmation, Traffic},
@@ -64,6 +65,10 @@ impl Adoption {
             plan.forecast = None;
         }
 
+        for cause in describe_former_saved_rows(session, &table).await? {
+            let remedy = "Drop that table once you no longer need its rows";
+            plan.report.add([Finding::warning(cause, remedy)]);
+        }
         plan.report.add(check_maintenance(session, &table).await?);
         if self.must_replace(&table) {
             self.assess_statements(session, &table, &mut plan).await?;

@@ -52,7 +52,7 @@ pub(super) async fn plan(
     if !report.is_ready() {
         return Ok(AdoptionPlan::without_steps(report, &source));
     }
-    let request = &request.inheriting(predecessor.map(Predecessor::policy));
+    let request = &predecessor.map_or(request.clone(), |it| it.apply_to(request));
     let Some(key) = key.or_else(|| Key::new(table, predecessor?.key())) else {
         report.add([refusals::explain_unknown_key()]);
         return Ok(AdoptionPlan::without_steps(report, &source));

@@ -11,8 +11,10 @@ mod breaking_statements;
 mod choose_key;
 mod facts;
 mod forecast;
+mod former_holds;
 mod manage;
 mod memory;
+pub(crate) mod open_problems;
 mod plan;
 mod predecessor;
 mod refusals;
@@ -34,6 +36,7 @@ mod worth;
 pub(crate) use self::{
     adoption::Adoption,
     again::adopt_again,
+    former_holds::describe_former_saved_rows,
     plan::AdoptionPlan,
     refusals::WAY_BACK,
     report::{Readiness, Report},

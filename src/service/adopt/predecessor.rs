@@ -11,15 +11,15 @@ use crate::service::{
     error::Result,
     format,
     inbox::{
-        Bound, Day, Identifier, Inbox, ObjectNames, Parent, PartitionRow, Policy, QualifiedName,
-        Relation, SavedRows, StoredPolicy,
+        Bound, Day, Identifier, Inbox, ObjectNames, Parent, Partition, PartitionRow, Policy,
+        QualifiedName, Range, Relation, SavedRows, StoredPolicy,
     },
-    inspect::{Census, OtherTable, Remembered, census},
+    inspect::{Census, Namesake, OtherTable, Remembered, census},
     postgres::{
-        Session, Sql, catalog,
+        Event, EventKind, Session, Sql, catalog,
         ddl::{comments, keep_while},
         run_lock,
-        store::{self, inboxes, problems},
+        store::{self, inboxes, partitions, problems},
     },
 };
 
@@ -45,9 +45,11 @@ pub(super) struct Predecessor {
     record: Option<Uuid>,
     /// Its table, if that still exists and stops being an inbox.
     replaced: Option<Parent>,
-    /// Whether it was dropped with partitions that still mattered. After a restore without
-    /// comments, the table has all of them.
-    is_dropped: bool,
+    /// The present name of an inbox that has had the table's name, and that stays an inbox.
+    renamed_to: Option<QualifiedName>,
+    /// The periods whose messages were dropped with it. After a restore without comments, the table
+    /// has all of them.
+    losses: Vec<Range>,
 }
 
 impl Standing {
@@ -85,9 +87,9 @@ impl Standing {
 }
 
 impl Predecessor {
-    /// The predecessor of a table is the inbox whose present days it has taken. Otherwise it is a
-    /// dropped inbox whose name or policy it has, or the inbox of which it is a copy, whichever has
-    /// the longer retention.
+    /// The predecessor of a table is the inbox whose present days it has taken. Otherwise it is the
+    /// inbox that has had its name, a dropped one whose policy it has, or the inbox of which it is
+    /// a copy, whichever has the longest retention.
     fn find(
         other: &OtherTable,
         census: &Census,
@@ -119,31 +121,38 @@ impl Predecessor {
                     stored,
                     record: id,
                     replaced: Some(inbox.clone()),
-                    is_dropped: false,
+                    renamed_to: None,
+                    losses: Vec::new(),
                 });
             }
         }
 
         let own_id = own_policy.as_ref().map(|policy| policy.id);
-        let orphans = || census.orphans.iter();
-        let dropped = orphans()
-            .find(|it| it.stored.table == table.name)
-            .or_else(|| orphans().find(|it| Some(it.stored.id) == own_id));
-        let copied = own_policy.filter(|_| other.likeness.is_some());
-        let candidates = copied
-            .into_iter()
-            .chain(dropped.map(|it| it.stored.inherited()));
-        let stored = candidates.max_by_key(|it| it.policy.retention.unwrap_or(Duration::MAX))?;
-        let record = dropped.map(|record| record.stored.id);
-        let is_lost = |row: &PartitionRow| {
-            let is_in_use = row.range.from <= Bound::At(now) && row.expiry.is_none();
-            is_in_use && table.attached().all(|partition| partition.name != row.name)
+        let mut orphans = census.orphans.iter().map(|record| &record.stored);
+        let original = orphans.find(|it| Some(it.id) == own_id);
+        let namesakes = census.namesakes();
+        let (dropped, renamed) = match namesakes.get(&table.name) {
+            Some(Namesake::Dropped(stored)) => (Some(stored), None),
+            Some(Namesake::Renamed(stored)) => (original, Some(stored)),
+            None => (original, None),
         };
+        let copied = own_policy.filter(|_| other.likeness.is_some());
+        let inherited = dropped
+            .into_iter()
+            .chain(renamed)
+            .map(StoredPolicy::inherited);
+        let candidates = copied.into_iter().chain(inherited);
+        let stored = candidates.max_by_key(|it| it.policy.retention.unwrap_or(Duration::MAX))?;
+        let record = dropped.map(|it| it.id);
+        let rows = record.iter().flat_map(|id| remembered.partitions_of(*id));
         Some(Self {
             stored,
             record,
             replaced: None,
-            is_dropped: record.is_some_and(|id| remembered.partitions_of(id).any(is_lost)),
+            renamed_to: renamed.map(|it| it.table.clone()),
+            losses: rows
+                .filter_map(|row| lost_period(row, table, now))
+                .collect(),
         })
     }
 
@@ -152,6 +161,19 @@ impl Predecessor {
         Policy {
             partition_schema: Policy::default().partition_schema,
             ..self.stored.policy.clone()
+        }
+    }
+
+    /// The request for a table that inherits this policy, which counts as its stored one. A renamed
+    /// inbox makes the table one of several, even if no run has recorded the new name yet.
+    pub(super) fn apply_to(&self, request: &AdoptionRequest) -> AdoptionRequest {
+        let mut scope = request.context.scope.clone();
+        for name in self.renamed_to.iter().chain([&request.name]) {
+            scope.policies.insert(name.clone(), self.policy());
+        }
+        AdoptionRequest {
+            settings: scope.settings_for(&request.name),
+            ..request.clone()
         }
     }
 
@@ -234,25 +256,34 @@ impl Predecessor {
             self.stored.table,
             flags.join(" ")
         )];
-        consequences.extend(self.replaced.iter().map(|replaced| {
-            format!(
-                "{} stops being an inbox, and keeps its {}. {} will not recognise the messages in \
-                 them.",
-                replaced.name,
-                format::count(replaced.partition_relations.len(), "partition"),
-                inbox.name()
-            )
-        }));
-        if self.is_dropped {
+        consequences.extend(self.describe_messages_left_behind(inbox));
+        if !self.losses.is_empty() {
             consequences.push(format!(
-                "The history will show a deduplication gap: {DROPPED}."
+                "The status will be failing until you acknowledge a deduplication gap: {DROPPED}."
             ));
         }
         consequences
     }
 
+    /// Names the table that keeps the messages of the predecessor, if there is one.
+    fn describe_messages_left_behind(&self, inbox: &Inbox) -> Option<String> {
+        let name = inbox.name();
+        let other_table = match &self.replaced {
+            Some(replaced) => format!(
+                "{} stops being an inbox, and keeps its {}",
+                replaced.name,
+                format::count(replaced.partition_relations.len(), "partition")
+            ),
+            None => format!("The inbox {} was named {name}", self.renamed_to.as_ref()?),
+        };
+        Some(format!(
+            "{other_table}. Messages that are only in that table will be accepted again if they \
+             are delivered to {name}."
+        ))
+    }
+
     /// The statements with which `inbox` takes the predecessor's place. It continues the
-    /// predecessor's record, so that a run reports the end of its gap.
+    /// predecessor's record, so that health checks report its gap and its losses.
     pub(super) fn retire_sql(&self, inbox: &Inbox) -> Vec<Sql> {
         let mut statements = Vec::new();
         if let Some(replaced) = &self.replaced {
@@ -261,10 +292,17 @@ impl Predecessor {
             statements.extend(comments::remove_all_sql(replaced));
         }
         if let Some(id) = self.record {
-            if self.is_dropped {
+            if !self.losses.is_empty() {
                 statements.push(problems::begin_gap_sql(id, DROPPED));
             }
             statements.push(inboxes::hand_over_sql(id, inbox));
+        }
+        for range in &self.losses {
+            let lost = Partition::unrecorded(&inbox.object_names(), *range);
+            statements.push(partitions::save_loss_sql(inbox, &lost));
+        }
+        if let Some(text) = self.describe_messages_left_behind(inbox) {
+            statements.push(Event::new(EventKind::Run, Some(inbox.name()), text).insert_sql());
         }
         statements
     }
@@ -279,6 +317,17 @@ impl Predecessor {
             .map(|saved| rename_table_sql(&saved.table, &names.saved_rows(saved.day)))
             .collect()
     }
+}
+
+/// The period of a dropped inbox's partition, if it had messages that `table` lacks. It ends now at
+/// the latest, so that no new partition has the same range, and is taken for the lost one.
+fn lost_period(row: &PartitionRow, table: &Parent, now: DateTime<Utc>) -> Option<Range> {
+    let (from, to) = (row.range.from, row.range.to.min(Bound::At(now)));
+    let is_kept = |it: &Relation| {
+        it.name == row.name || (it.oid == row.table_oid && it.range() == Some(row.range))
+    };
+    (from < to && row.expiry.is_none() && !table.attached().any(is_kept))
+        .then_some(Range { from, to })
 }
 
 /// Whether the inbox gives its partitions such names. Its record forgets a day that has expired.

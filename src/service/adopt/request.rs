@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use crate::service::{
-    inbox::{Identifier, Policy, QualifiedName, Settings},
+    inbox::{Identifier, QualifiedName, Settings},
     run::{Context, command::Command},
 };
 
@@ -29,18 +29,6 @@ pub(crate) struct AdoptionRequest {
 }
 
 impl AdoptionRequest {
-    /// The same request for a table that inherits a policy, which counts as its stored one.
-    pub(super) fn inheriting(&self, policy: Option<Policy>) -> Self {
-        let mut scope = self.context.scope.clone();
-        scope
-            .policies
-            .extend(policy.map(|it| (self.name.clone(), it)));
-        Self {
-            settings: scope.settings_for(&self.name),
-            ..self.clone()
-        }
-    }
-
     /// The command that makes the inbox an ordinary table again.
     pub(super) fn undo_command(&self) -> Command {
         self.base_command()

@@ -14,7 +14,8 @@ use super::{
 };
 use crate::service::{
     adopt::{
-        Adoption, AdoptionPlan, AdoptionRequest, Readiness, Report, Undo, Undone, step_progress,
+        Adoption, AdoptionPlan, AdoptionRequest, Readiness, Report, Undo, Undone, open_problems,
+        step_progress,
     },
     commands::unmanage,
     format,
@@ -330,7 +331,7 @@ fn explain_undone(name: &QualifiedName, undone: &Undone) -> String {
     if let Some(command) = &undone.adopt_again {
         text += &unmanage::describe_way_back(command);
     }
-    text
+    text + &open_problems::describe(&undone.problems, "\nWARNING ")
 }
 
 pub(super) fn print_progress(text: &str) {

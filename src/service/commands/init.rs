@@ -5,6 +5,7 @@ use serde::Serialize;
 use uuid::Uuid;
 
 use crate::service::{
+    adopt::describe_former_saved_rows,
     error::{Error, ErrorKind, Result},
     health::problem_with_former_policy,
     inbox::{
@@ -302,6 +303,9 @@ async fn plan_creation(
     today: Day,
 ) -> Result<Setup> {
     catalog::require_roles(session, &inbox.policy().consumer_roles).await?;
+    for text in describe_former_saved_rows(session, &inbox.parent).await? {
+        tracing::warn!("{text}");
+    }
 
     let mut scripts = Vec::new();
     scripts.extend(schemas::create_for_inbox_sql(session, &inbox).await?);

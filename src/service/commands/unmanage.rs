@@ -1,5 +1,6 @@
-//! `inboxd unmanage`: stops maintaining an inbox. Duplicates are still refused. Once the partitions
-//! are used up, the last one takes all new messages, except that a UUIDv7 inbox rejects them.
+//! `inboxd unmanage`: stops maintaining an inbox. Its guard stays, and the command names each open
+//! problem. Once the partitions are used up, the last one takes all new messages, except that a
+//! UUIDv7 inbox rejects them.
 //!
 //! The command also gives up a table that only looks like an inbox, or the former name of a renamed
 //! inbox. If the inbox was dropped, it drops the objects that the inbox has left.
@@ -11,10 +12,11 @@ use serde::Serialize;
 
 use crate::clock;
 use crate::service::{
-    adopt::{WAY_BACK, adopt_again},
+    adopt::{WAY_BACK, adopt_again, open_problems},
     error::{Error, Result},
     format,
-    inbox::{Inbox, Parent, QualifiedName, SavedRows, Stage},
+    health::check::Checker,
+    inbox::{Defect, Inbox, Parent, QualifiedName, SavedRows, Stage},
     inspect::UnusableTable,
     plan::Action,
     postgres::{
@@ -39,6 +41,8 @@ pub(crate) struct Unmanaged {
     pub(crate) dropped: Vec<Leftover>,
     /// The tables with the rows that retention holds have saved. They stay.
     pub(crate) saved_rows: Vec<QualifiedName>,
+    /// The problems that are no longer reported.
+    pub(crate) problems: Vec<String>,
 }
 
 impl fmt::Display for Unmanaged {
@@ -56,6 +60,7 @@ impl fmt::Display for Unmanaged {
         if let Some(command) = &self.adopt_again {
             f.write_str(&describe_way_back(command))?;
         }
+        f.write_str(&open_problems::describe(&self.problems, "\nWARNING "))?;
         if let Some(from) = self.inserts_fail_from {
             write!(
                 f,
@@ -100,9 +105,11 @@ pub(crate) async fn unmanage(context: &Context) -> Result<Unmanaged> {
     }
 
     // No run will repair the guard later, and after a rename it fails every insert.
+    let mut problems = Vec::new();
     if let [inbox] = observation.inboxes.as_slice()
         && inbox.guard_defects().next().is_some()
     {
+        problems.extend(describe_gap_of_guard(inbox));
         steps::apply(&mut session, &Action::RepairGuard, inbox)
             .await
             .map_err(|error| error.context("could not repair the guard trigger first"))?;
@@ -125,6 +132,10 @@ pub(crate) async fn unmanage(context: &Context) -> Result<Unmanaged> {
 
     steps::remove_hold_triggers(&mut session, &inbox).await?;
 
+    let mut checker = Checker::for_one_check(session);
+    problems.extend(open_problems::find(&mut checker, context).await);
+    let mut session = checker.session;
+
     let has_policy = !inbox.parent.has_unreadable_policy();
     let unmanaged = Unmanaged {
         inbox: inbox.name().clone(),
@@ -136,12 +147,22 @@ pub(crate) async fn unmanage(context: &Context) -> Result<Unmanaged> {
         saved_rows: SavedRows::of_inbox(&inbox.parent)
             .map(|saved| saved.table)
             .collect(),
+        problems,
     };
     let mut statements = remove_comments_sql(&inbox);
     statements.push(inboxes::delete_sql(inbox.stored.id));
     statements.push(event_sql(context, &unmanaged));
     session.execute_as(&inbox.parent.owner, statements).await?;
     Ok(unmanaged)
+}
+
+/// The problem that outlasts the repair of the guard, because no run will count its duplicates.
+fn describe_gap_of_guard(inbox: &Inbox) -> Option<String> {
+    let is_cause = |it: &&Defect| matches!(it, Defect::Guard(_)) && it.can_double_messages();
+    let defect = inbox.defects.iter().find(is_cause)?;
+    Some(format!(
+        "{defect}. That has now been repaired, but messages may have been processed twice."
+    ))
 }
 
 /// Ends the report of a table that is gone or is not an inbox, frees its name, and drops what a
@@ -233,5 +254,6 @@ fn event_sql(context: &Context, unmanaged: &Unmanaged) -> Sql {
     if let Some(command) = &unmanaged.adopt_again {
         description += &format!(". To adopt it again, run `{command}`");
     }
+    description += &open_problems::describe(&unmanaged.problems, "; ");
     context.event_sql(Some(name), description)
 }

@@ -9,11 +9,12 @@ use std::collections::{HashMap, HashSet};
 use chrono::{DateTime, Utc};
 
 use super::{
+    assembly::choose_policy,
     functions::is_named_by_its_functions,
     remembered::{Record, Remembered},
 };
 use crate::service::inbox::{
-    Bound, Day, Likeness, Parent, PartitionRow, QualifiedName, Relation, Trigger,
+    Bound, Day, Likeness, Parent, PartitionRow, QualifiedName, Relation, StoredPolicy, Trigger,
 };
 
 /// The result of [`census`].
@@ -33,6 +34,13 @@ pub(crate) struct OtherTable {
     pub(crate) likeness: Option<Likeness>,
     /// The partitions that it has taken from an inbox while they were that inbox's present days.
     pub(crate) taken_days: Vec<PartitionRow>,
+}
+
+/// The inbox that last had a name, with its policy. Its consumers may still use that name.
+pub(crate) enum Namesake {
+    Dropped(StoredPolicy),
+    /// The policy has the inbox's present name.
+    Renamed(StoredPolicy),
 }
 
 /// Decides which of the tables are inboxes, by these rules. An inbox also needs inboxd's comment on
@@ -83,6 +91,22 @@ pub(crate) fn census(
 }
 
 impl Census {
+    /// What a new inbox would replace under each name. `init`, `adopt` and the status all ask here.
+    pub(crate) fn namesakes(&self) -> HashMap<QualifiedName, Namesake> {
+        let mut namesakes = HashMap::new();
+        for (inbox, record) in &self.inboxes {
+            let Some(record) = record else { continue };
+            for name in record.names().filter(|name| **name != inbox.name) {
+                let stored = choose_policy(inbox, Some(record), record.stored.id);
+                namesakes.insert(name.clone(), Namesake::Renamed(stored));
+            }
+        }
+        for Record { stored, .. } in &self.orphans {
+            namesakes.insert(stored.table.clone(), Namesake::Dropped(stored.clone()));
+        }
+        namesakes
+    }
+
     /// The other table to which the functions of `table` belong. That is the inbox which uses them,
     /// or else the former inbox which they name.
     pub(crate) fn owner_of_functions(&self, table: &Parent) -> Option<&Parent> {

@@ -7,7 +7,7 @@ use uuid::Uuid;
 
 use super::{
     assembly::{assemble_inbox, choose_policy},
-    census::{OtherTable, census},
+    census::{Namesake, OtherTable, census},
     check_layout, partitions,
     remembered::{Record, Remembered},
 };
@@ -101,6 +101,7 @@ pub(crate) fn discover(
             || remembered.records.iter().any(is_recorded)
     });
     let census = census(candidates.tables, &remembered, now);
+    let namesakes = census.namesakes();
     let inbox_names: HashSet<_> = census.inboxes.iter().map(|it| it.0.name.clone()).collect();
     let mut ids: HashSet<Uuid> = remembered.records.iter().map(|it| it.stored.id).collect();
 
@@ -108,7 +109,6 @@ pub(crate) fn discover(
         unusable_tables: candidates.unreadable,
         ..Discovered::default()
     };
-    let mut new_names = HashMap::new();
     for (table, record) in census.inboxes {
         let name = table.name.clone();
         let id = match &record {
@@ -119,15 +119,11 @@ pub(crate) fn discover(
         let rows = remembered.partitions.remove(&id).unwrap_or_default();
         let configured = Safeguards::of_settings(&scope.settings_for(&name));
         let (detached, is_recorded) = (&candidates.detached, record.is_some());
-        let names: Vec<_> = record.iter().flat_map(Record::names).cloned().collect();
-        new_names.extend(names.iter().map(|old| (old.clone(), name.clone())));
+        let names = record.iter().flat_map(Record::names).cloned();
         match assemble_inbox(table, stored, configured, detached, rows, is_recorded, now) {
             Ok(inbox) => found.inboxes.push(Inbox {
                 doubled: remembered.doubled.remove(&id).unwrap_or_default(),
-                former_names: names
-                    .into_iter()
-                    .filter(|it| !inbox_names.contains(it))
-                    .collect(),
+                former_names: names.filter(|it| !inbox_names.contains(it)).collect(),
                 ..inbox
             }),
             Err(defect) => found.unusable_tables.push(UnusableTable {
@@ -147,7 +143,8 @@ pub(crate) fn discover(
         .partition(|stored| inbox_names.contains(&stored.table));
     found.superseded_records = superseded.iter().map(|stored| stored.id).collect();
     let expected = named.iter().filter(|name| !inbox_names.contains(name));
-    found.add_other_tables(census.others, expected.collect(), &missing, &new_names);
+    let expected = expected.chain(missing.iter().map(|stored| &stored.table));
+    found.add_other_tables(census.others, expected.collect(), &namesakes);
 
     let mut listed = inbox_names;
     listed.extend(found.unusable_tables.iter().map(|it| it.name.clone()));
@@ -157,18 +154,13 @@ pub(crate) fn discover(
 }
 
 impl Discovered {
-    /// Adds the tables that are no inboxes, although they look like one, are `named`, or have a
-    /// record in `missing`. `new_names` has the present name for each name that an inbox has had.
+    /// Adds the tables that are no inboxes, although they look like one, or are `expected` to be.
     fn add_other_tables(
         &mut self,
         others: Vec<OtherTable>,
-        named: Vec<&QualifiedName>,
-        missing: &[StoredPolicy],
-        new_names: &HashMap<QualifiedName, QualifiedName>,
+        expected: Vec<&QualifiedName>,
+        namesakes: &HashMap<QualifiedName, Namesake>,
     ) {
-        let mut expected = named;
-        expected.extend(missing.iter().map(|stored| &stored.table));
-
         let mut defects = Vec::new();
         for other in others {
             let is_expected = expected.contains(&&other.table.name);
@@ -177,14 +169,20 @@ impl Discovered {
             self.taken_days.extend(other.taken_days);
         }
         for name in expected {
-            let renamed = new_names.get(name).cloned().map(Defect::Renamed);
-            defects.push((name.clone(), renamed.unwrap_or(Defect::NoTable)));
+            let defect = match namesakes.get(name) {
+                Some(Namesake::Renamed(stored)) => Defect::Renamed(stored.table.clone()),
+                Some(Namesake::Dropped(_)) | None => Defect::NoTable,
+            };
+            defects.push((name.clone(), defect));
         }
 
         for (name, defect) in defects {
             if self.unusable_tables.iter().all(|table| table.name != name) {
                 self.unusable_tables.push(UnusableTable {
-                    record: missing.iter().find(|it| it.table == name).cloned(),
+                    record: match namesakes.get(&name) {
+                        Some(Namesake::Dropped(stored)) => Some(stored.clone()),
+                        Some(Namesake::Renamed(_)) | None => None,
+                    },
                     name,
                     defect,
                     is_inbox: false,

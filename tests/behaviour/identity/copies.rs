@@ -42,6 +42,8 @@ async fn a_whole_copy_is_named_and_untouched_after_its_inbox_is_dropped_or_unman
 
         if is_dropped {
             adopt(&scenario, "copy").await;
+            // The copy lacks whatever the inbox has received since.
+            scenario.follow_remedy().await;
             assert_takes_message(&scenario, "copy", 1).await;
             assert_eq!(scenario.problems().await, [""; 0]);
         } else {

@@ -1,4 +1,4 @@
-//! An adopted table inherits the policy of the dropped inbox whose name it has.
+//! An adopted table inherits the policy of the dropped or renamed inbox whose name it has.
 
 use super::*;
 use crate::{adopt::TABLE, health::damaged_indexes::after_first_repair, support::scenario::insert};
@@ -34,6 +34,7 @@ async fn an_adoption_inherits_and_names_the_policy_of_a_dropped_inbox() {
         assert_eq!(attempt(&scenario.app, "table inboxd.inboxes").await, Ok(1));
 
         // The condition is in force.
+        scenario.follow_remedy().await;
         scenario
             .app
             .execute("update inbox set topic = 'open'")
@@ -57,13 +58,43 @@ async fn an_adoption_reports_that_the_messages_of_a_dropped_inbox_are_gone() {
     let (scenario, _) = recreated(GUARDED).await;
     let explanation = adopt(&scenario, "inbox").await;
     assert!(explanation.contains("deduplication gap"), "{explanation}");
+    let loss = "inbox: the messages of Mon 1 Mar are gone";
+    assert_eq!(scenario.problems().await, [loss]);
 
+    scenario.follow_remedy().await;
+    scenario.run().await;
     let gaps = scenario.events("exposure").await;
     assert_eq!(gaps.len(), 1, "{gaps:?}");
     let gap = gaps[0].to_string();
     assert!(gap.contains("between 2027-03-01 12:"), "{gap}");
     assert!(gap.contains("the former inbox was dropped"), "{gap}");
     assert_eq!(scenario.problems().await, [""; 0]);
+}
+
+#[tokio::test]
+#[ignore = "slow"]
+async fn each_day_of_a_dropped_inbox_is_lost_until_it_is_acknowledged_or_expires() {
+    for (mode, days) in [
+        (GUARDED, "Mon 1 Mar and 1 more day"),
+        (UUIDV7, "Sun 28 Feb and 2 more days"),
+    ] {
+        let scenario = Scenario::inbox_with(&[mode, "--retention=2d", "--ahead=1"]).await;
+        scenario.live_days(1).await;
+        let recreate = format!("drop table inbox; {TABLE}");
+        scenario.app.execute(&recreate).await;
+        let adopt = scenario.inboxd(&["adopt", "--inbox=inbox", "--yes", mode]);
+        adopt.without_test_defaults().run().await.success();
+        let loss = format!("inbox: the messages of {days} are gone");
+        assert_eq!(scenario.problems().await, [loss], "{mode}");
+        assert_takes_message(&scenario, "inbox", 1).await;
+
+        scenario.ok(&["acknowledge", "2027-03-01"]).await;
+        endure_days(&scenario, 1).await;
+        let loss = "inbox: the messages of Tue 2 Mar are gone";
+        assert_eq!(scenario.problems().await, [loss], "{mode}");
+        endure_days(&scenario, 3).await;
+        assert_eq!(scenario.problems().await, [""; 0], "{mode}");
+    }
 }
 
 #[tokio::test]
@@ -78,6 +109,11 @@ async fn an_inbox_without_comments_is_adopted_with_a_gap_only_if_it_has_lost_une
         scenario.app.execute(&loss).await;
 
         adopt(&scenario, "inbox").await;
+        if has_gap {
+            scenario.follow_remedy().await;
+            scenario.run().await;
+        }
+        assert_eq!(scenario.problems().await, [""; 0], "{lost_day}");
         let gaps = format!("{:?}", scenario.events("exposure").await);
         let is_reported = gaps.contains("the former inbox was dropped");
         assert_eq!(is_reported, has_gap, "{lost_day}: {gaps}");
@@ -95,6 +131,12 @@ async fn the_failed_test_of_a_dropped_inbox_neither_hides_the_drop_nor_blames_th
     let output = scenario.inboxd_as("postgres", &adopt).run().await;
     assert!(!output.stdout.contains("not recognised"), "{output:?}");
 
+    scenario.follow_remedy().await;
+    scenario
+        .inboxd_as("postgres", &["run"])
+        .run()
+        .await
+        .success();
     let gaps = format!("{:?}", scenario.events("exposure").await);
     for cause in ["accepted as new", "the former inbox was dropped"] {
         assert!(gaps.contains(cause), "{gaps}");
@@ -124,20 +166,36 @@ async fn a_condition_that_somebody_has_written_into_the_record_is_not_inherited(
 }
 
 #[tokio::test]
-async fn a_table_with_the_name_of_a_renamed_inbox_inherits_nothing_and_leaves_its_record() {
-    let scenario = Scenario::inbox_with(&["--retention=2d", "--ahead=1"]).await;
-    let migration = format!("alter table inbox rename to old; {TABLE}; {}", insert(1));
-    scenario.app.execute(&migration).await;
-    let adopt = ["adopt", "--inbox=inbox", "--yes", "--watch=0s"];
-    let without_retention = scenario.inboxd(&adopt).without_test_defaults();
-    without_retention.run().await.fails(1, "Add --retention");
+async fn a_table_with_the_name_of_a_renamed_inbox_inherits_its_policy_and_leaves_its_record() {
+    let consequence = "The inbox public.inbox_old was named public.inbox. Messages that are only \
+        in that table will be accepted again";
+    for has_run_after_rename in [true, false] {
+        let flags = ["--retention=30d", "--ahead=1", "--keep-while=topic = 'a'"];
+        let scenario = Scenario::inbox_with(&flags).await;
+        let rename = "alter table inbox rename to inbox_old";
+        scenario.app.execute(rename).await;
+        if has_run_after_rename {
+            scenario.run().await;
+        }
+        scenario.app.execute(TABLE).await;
 
-    scenario.ok(&adopt).await;
-    scenario.live_days(1).await;
-    for inbox in ["inbox", "old"] {
-        assert_takes_message(&scenario, inbox, 1).await;
+        // The tests give these commands a variable with a retention of 7 days.
+        let dry_run = scenario.ok(&["adopt", "--inbox=inbox", "--dry-run"]).await;
+        let adoption = scenario.ok(&["adopt", "--inbox=inbox", "--yes"]).await;
+        let history = scenario.ok(&["history", "--json"]).await;
+        for text in [dry_run.stdout, adoption.stderr, history.stdout] {
+            assert!(text.contains(consequence), "{text}");
+        }
+
+        scenario.live_days(1).await;
+        for inbox in ["inbox", "inbox_old"] {
+            let policy = policy_of(&scenario, inbox).await;
+            assert_eq!(policy["retention"], "30days");
+            assert_eq!(policy["keep_while"], "topic = 'a'");
+            assert_takes_message(&scenario, inbox, 1).await;
+        }
+        assert_eq!(scenario.problems().await, [""; 0]);
     }
-    assert_eq!(scenario.problems().await, [""; 0]);
 }
 
 #[tokio::test]

@@ -6,6 +6,7 @@ mod copies;
 mod former_names;
 mod inheritance;
 mod keyless_copies;
+mod leaving;
 mod names;
 mod new_parents;
 mod unmanage;

@@ -14,6 +14,7 @@ use crate::service::{
         again::adopt_again,
         baseline::{Baseline, Comparison},
         facts::Source,
+        open_problems,
         report::Report,
         step::{AdoptionStep, apply_last_step},
     },
@@ -26,11 +27,12 @@ pub(super) struct GiveBack<'a> {
     undo: &'a Undo,
     inbox: &'a Inbox,
     partition: &'a Relation,
+    problems: &'a [String],
 }
 
 impl<'a> GiveBack<'a> {
     /// Fails unless the pinned partition is the only one.
-    pub(super) fn new(undo: &'a Undo, inbox: &'a Inbox) -> Result<Self> {
+    pub(super) fn new(undo: &'a Undo, inbox: &'a Inbox, problems: &'a [String]) -> Result<Self> {
         if let [partition] = inbox.parent.partition_relations.as_slice()
             && inbox.is_pinned()
         {
@@ -38,6 +40,7 @@ impl<'a> GiveBack<'a> {
                 undo,
                 inbox,
                 partition,
+                problems,
             });
         }
         let message = format!("{} was changed while the undo was running", inbox.name());
@@ -76,8 +79,9 @@ impl<'a> GiveBack<'a> {
             inboxes::delete_sql(self.inbox.stored.id),
             sql!("drop function if exists {keep_while}", keep_while),
             self.undo.event_sql(format!(
-                "undo the adoption of {}. To adopt it again, run {adopt_again}",
-                parent.name
+                "undo the adoption of {}. To adopt it again, run {adopt_again}{}",
+                parent.name,
+                open_problems::describe(self.problems, "; ")
             )),
         ]);
 

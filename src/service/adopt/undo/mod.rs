@@ -34,6 +34,7 @@ use self::{
 use super::{
     again::adopt_again,
     facts::Source,
+    open_problems,
     report::Report,
     standby,
     step::{check_maintenance, lock_adoptions},
@@ -41,6 +42,7 @@ use super::{
 };
 use crate::service::{
     error::{Error, ErrorKind, Result},
+    health::check::Checker,
     inbox::{Defect, Inbox, Parent, Partition, QualifiedName, Stage, Trigger},
     plan::{self, Action},
     postgres::{
@@ -82,6 +84,8 @@ pub(crate) struct Undone {
     pub(crate) adopt_again: Option<String>,
     /// The tables with the rows that retention holds have saved. They stay.
     pub(crate) saved_rows: Vec<QualifiedName>,
+    /// The problems that are no longer reported.
+    pub(crate) problems: Vec<String>,
 }
 
 impl Undo {
@@ -116,6 +120,10 @@ impl Undo {
         self.assess_moves(session, &inbox, &source, &target, &mut report)
             .await?;
 
+        for problem in self.open_problems().await? {
+            let note = format!("inboxd will stop reporting this problem: {problem}");
+            report.notes.push(note);
+        }
         report.notes.push(PREPARED_STATEMENTS.into());
         report.notes.extend(standby_note);
         report.notes.extend(target.expected.notes());
@@ -125,6 +133,13 @@ impl Undo {
             adopt_again(&self.context.database, &inbox)
         ));
         Ok(report)
+    }
+
+    /// The inbox's problems. No test insert is sent, because a dry run must fire no trigger.
+    async fn open_problems(&self) -> Result<Vec<String>> {
+        let time_for_tests = Duration::ZERO;
+        let mut checker = Checker::new(self.context.database.connect().await?, time_for_tests);
+        Ok(open_problems::find(&mut checker, &self.context).await)
     }
 
     /// Says what [`Self::apply`] would do to a table that is not an inbox. `None` for an inbox.
@@ -207,8 +222,9 @@ impl Undo {
             });
         }
 
+        let problems = self.open_problems().await?;
         self.pin_inbox(session, &progress).await?;
-        match self.finish_after_pin(session, &progress).await {
+        match self.finish_after_pin(session, problems, &progress).await {
             Ok(undone) => Ok(Undone {
                 saved_rows: give_back::drop_guard(session, &table).await,
                 ..undone
@@ -221,16 +237,20 @@ impl Undo {
     async fn finish_after_pin(
         &self,
         session: &mut Session,
+        problems: Vec<String>,
         progress: &impl Fn(&str),
     ) -> Result<Undone> {
         let inbox = self.remove_other_partitions(session, progress).await?;
 
         progress(&format!("make {} an ordinary table", self.name));
-        let differences = GiveBack::new(self, &inbox)?.apply(session).await?;
+        let differences = GiveBack::new(self, &inbox, &problems)?
+            .apply(session)
+            .await?;
         Ok(Undone {
             has_changed: true,
             differences: differences.iter().map(ToString::to_string).collect(),
             adopt_again: Some(adopt_again(&self.context.database, &inbox).line()),
+            problems,
             ..Undone::default()
         })
     }

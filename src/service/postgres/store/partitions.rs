@@ -72,15 +72,18 @@ fn replace_rows_sql(id: Uuid, names: Vec<String>, rows: &[PartitionRow]) -> Sql 
 /// Records the losses for which there was no row, because the schema `inboxd` was lost too.
 pub(crate) fn save_unrecorded_losses_sql(inbox: &Inbox) -> impl Iterator<Item = Sql> {
     let losses = inbox.partitions.iter().filter(|lost| lost.is_unrecorded());
-    losses.map(|lost| {
-        sql!(
-            "insert into inboxd.partitions (inbox, name, table_oid, range, is_removing)
-             values ({id}, {name}, 0, {range}, false) on conflict do nothing",
-            id = inbox.stored.id,
-            name = lost.name.to_string(),
-            range = Sql::json(&lost.range),
-        )
-    })
+    losses.map(|lost| save_loss_sql(inbox, lost))
+}
+
+/// Records a loss that is reported until it expires or is acknowledged.
+pub(crate) fn save_loss_sql(inbox: &Inbox, lost: &Partition) -> Sql {
+    sql!(
+        "insert into inboxd.partitions (inbox, name, table_oid, range, is_removing)
+         values ({id}, {name}, 0, {range}, false) on conflict do nothing",
+        id = inbox.stored.id,
+        name = lost.name.to_string(),
+        range = Sql::json(&lost.range),
+    )
 }
 
 /// Whether a partition of this name has vanished, even if another table has the name now.
@@ -129,10 +132,12 @@ pub(crate) fn delete_sql(inbox: &Inbox, partition: &QualifiedName) -> Sql {
     )
 }
 
-/// Deletes a lost partition's row. It also matches by oid, in case the table was renamed.
+/// Deletes a lost partition's row. It also matches by oid, in case the table was renamed. The oid 0
+/// is that of all tables that are gone.
 pub(crate) fn delete_lost_sql(inbox: &Inbox, partition: &Partition) -> Sql {
     sql!(
-        "delete from inboxd.partitions where inbox = {id} and (name = {name} or table_oid = {oid})",
+        "delete from inboxd.partitions
+         where inbox = {id} and (name = {name} or table_oid = nullif({oid}, 0))",
         id = inbox.stored.id,
         name = partition.name.to_string(),
         oid = partition.oid,
