@@ -65,6 +65,14 @@ const RETENTION_DAYS: [i64; 4] = [7, 8, 13, 20];
 /// Many times the messages of an ordinary day. More would slow down the check after each run.
 const BURST: u32 = 10_000;
 
+/// Ends [`Fault::RevokedPrivilege`], whose schema an undo may have dropped meanwhile.
+pub(crate) const GRANT_CREATE: &str = "
+    do $$ declare name name; begin
+      for name in select nspname from pg_namespace where nspname ^@ 'inboxd_partitions' loop
+        execute format('grant create on schema %I to inboxd', name);
+      end loop;
+    end $$";
+
 /// A fault that lasts until the end of a day.
 pub(crate) struct Standing {
     pub(crate) until: i64,
@@ -114,10 +122,9 @@ async fn inject(world: &mut World, fault: Fault, past: Option<&String>) -> Optio
             end_after(Duration::from_secs(3), transaction(world, lock).await);
         }
         Fault::RevokedPrivilege => {
-            let revoke = "revoke create on schema inboxd_partitions from inboxd";
-            let grant = "grant create on schema inboxd_partitions to inboxd";
-            world.admin.execute(revoke).await;
-            return Some(Undo::Sql(grant));
+            let revoke = format!("revoke create on schema {} from inboxd", world.schema);
+            world.admin.execute(&revoke).await;
+            return Some(Undo::Sql(GRANT_CREATE));
         }
         Fault::DependentView => {
             let view = format!("create or replace view dependent as table {}", past?);

@@ -43,6 +43,8 @@ pub(crate) struct World {
     /// The database for a superuser, and for the role of inboxd.
     pub(crate) admin: Database,
     pub(crate) service: Database,
+    /// The schema of the guard and the partitions.
+    pub(crate) schema: String,
     pub(crate) messages: Arc<Mutex<Messages>>,
     pub(crate) allowed: Allowed,
     pub(crate) random: StdRng,
@@ -111,6 +113,7 @@ impl World {
             host_clock_error: TimeDelta::zero(),
             admin,
             service,
+            schema: "inboxd_partitions".into(),
             messages,
             allowed,
             random: StdRng::seed_from_u64(seed),

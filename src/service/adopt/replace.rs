@@ -49,7 +49,7 @@ pub(super) async fn plan(
     let predecessor = Standing::read(session, table).await?.predecessor;
     let predecessor = predecessor.as_ref().filter(|it| !it.is_replaced());
     let inherited = predecessor.map(Predecessor::policy);
-    let request = &request.inheriting(inherited.clone());
+    let request = &predecessor.map_or(request.clone(), |it| it.apply_to(request));
     let settings = new_inbox_settings(request, table, &source);
     let policy = inherited.unwrap_or_default();
     let mut inbox = describe_new_inbox(table, &source, key, policy, &settings);

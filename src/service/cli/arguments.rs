@@ -263,11 +263,12 @@ pub(super) enum Command {
     Adopt(Adopt),
     /// Stop maintaining an inbox.
     ///
-    /// Duplicates are still detected, but no more partitions are created or removed. Once the
-    /// existing partitions are used up, the last partition receives all new rows. An inbox that is
-    /// partitioned by UUIDv7 ids rejects inserts instead.
+    /// A healthy inbox still detects duplicates, but no more partitions are created or removed.
+    /// Once the existing partitions are used up, the last partition receives all new rows. An inbox
+    /// that is partitioned by UUIDv7 ids rejects inserts instead.
     ///
-    /// The policy is deleted. The output and the history have the command that restores it.
+    /// The policy is deleted. The output and the history have the command that restores it, and
+    /// name each open problem.
     ///
     /// If the inbox has been dropped, this command also drops its duplicate filter, sequence and
     /// functions, and lists them.

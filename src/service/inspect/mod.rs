@@ -17,7 +17,7 @@ mod subscribers;
 mod wider_indexes;
 
 pub(crate) use self::{
-    census::{Census, OtherTable, census},
+    census::{Census, Namesake, OtherTable, census},
     defects::{check_layout, has_trigger_for_new_rows, trigger_and_rule_defects},
     discovery::{Candidates, Discovered, UnusableTable, discover},
     functions::{

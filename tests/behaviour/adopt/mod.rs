@@ -300,6 +300,7 @@ async fn a_table_that_takes_the_place_of_an_inbox_is_searched_for_its_own_messag
         .execute(&format!("drop table inbox; {TABLE}; {}", insert(2)))
         .await;
     scenario.ok(&["adopt", "--inbox=inbox", "--yes"]).await;
+    scenario.follow_remedy().await;
     scenario.live_days(2).await;
     assert_eq!(
         (scenario.deliver(1).await, scenario.deliver(2).await),

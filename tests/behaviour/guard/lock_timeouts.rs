@@ -113,7 +113,7 @@ async fn each_lock_that_blocks_inserts_is_requested_with_a_timeout_within_the_pr
 
     let log = scenario.server.log();
     for mut requests in [explicit_locks(&log), blocking_commands(&log)] {
-        assert!(requests.len() > 3, "{requests:?}");
+        assert!(requests.len() > 5, "{requests:?}");
         requests.retain(|(timeout, _)| !is_within_promise(*timeout));
         assert_eq!(requests, []);
     }

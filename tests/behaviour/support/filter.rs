@@ -55,7 +55,7 @@ async fn check_in_one_snapshot(session: &mut PgConnection) -> sqlx::Result<Optio
         set local jit = off; lock table only inbox in access share mode";
     sqlx::raw_sql(begin).execute(&mut *transaction).await?;
     let state: Option<String> = sqlx::query_scalar(AssertSqlSafe(format!(
-        "select state::text from ({STATE}) as guard
+        "select state::text from ({STATE} and pg_function_is_visible(oid)) as guard
          where state->>'filter' is not null
            and exists (select from pg_class where oid = 'inbox'::regclass and relkind = 'p')"
     )))

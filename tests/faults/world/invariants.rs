@@ -129,22 +129,21 @@ impl World {
     }
 }
 
-/// Panics when a consumer waits for maintenance.
+/// Panics when a consumer waits for a statement that should block nobody. The length of the other
+/// waits depends on the machine's load, so `guard::lock_timeouts` checks their limit instead.
 pub(super) async fn watch(database: Database, messages: Arc<Mutex<Messages>>) {
-    let mut blocked_since = None;
     while !messages.lock().unwrap().ended {
-        match blockers(&database).await {
-            Ok(found) if !found.is_empty() => {
-                let since = blocked_since.get_or_insert_with(Instant::now);
-                // An adoption and an undo take short locks on the table, and on the rows they move.
-                let is_adopting = messages.lock().unwrap().is_adopting;
-                let may_block = |it: &String| locks_one_message(it) || changes_hold_trigger(it);
-                let is_excused = (is_adopting || found.iter().all(may_block))
-                    && since.elapsed() < Duration::from_secs(1);
-                assert!(is_excused, "an insert waits for {found:?}");
-            }
-            _ => blocked_since = None,
-        }
+        // The query fails while the server is down.
+        let mut found = blockers(&database).await.unwrap_or_default();
+        found.retain(|it| !locks_one_message(it) && !locks_one_partition(it));
+        // PostgreSQL locks a table while a vacuum truncates it.
+        found.retain(|it| !it.starts_with("autovacuum:"));
+        // An adoption and an undo take short locks on the table, and on the rows they move.
+        let is_adopting = messages.lock().unwrap().is_adopting;
+        assert!(
+            found.is_empty() || is_adopting,
+            "an insert waits for {found:?}"
+        );
         tokio::time::sleep(Duration::from_millis(25)).await;
     }
 }
@@ -156,9 +155,12 @@ fn locks_one_message(statement: &str) -> bool {
     forgets || statement.contains("-- test_insert:")
 }
 
-/// The trigger of a retention hold comes and goes under a short lock on its partition. The tests in
-/// `guard::lock_timeouts` check the limit of that lock.
-fn changes_hold_trigger(statement: &str) -> bool {
-    statement.contains("create or replace trigger inboxd_hold ")
+/// The trigger of a retention hold comes and goes under a short lock on its partition. A concurrent
+/// detach ends with such a lock too, which an insert with an older snapshot can meet.
+fn locks_one_partition(statement: &str) -> bool {
+    let ends_detach = statement.contains(" detach partition ")
+        && (statement.contains(r#"" concurrently"#) || statement.contains(r#"" finalize"#));
+    ends_detach
+        || statement.contains("create or replace trigger inboxd_hold ")
         || statement.contains("drop trigger if exists inboxd_hold ")
 }

@@ -5,11 +5,13 @@ use super::*;
 const UNDO: &[&str] = &["adopt", "--inbox=inbox", "--undo"];
 const CANCEL: &[&str] = &["adopt", "--inbox=inbox", "--undo", "--cancel"];
 
-/// The errors that other faults cause: a refusal, a view of a partition, and a missing partition.
-const EXCUSES: [&str; 3] = [
+/// The errors that other faults cause: a refusal, a view of a partition, a missing partition, and a
+/// transaction that outlasts each attempt to lock the partition of a released hold.
+const EXCUSES: [&str; 4] = [
     "after these changes",
     "(2BP01)",
     "no partition that could take all rows",
+    "remove the trigger of the released hold",
 ];
 
 impl World {
@@ -30,13 +32,13 @@ impl World {
         }
 
         if self.admin.is_inbox_ordinary().await {
-            let grant = "grant create on schema inboxd_partitions to inboxd";
-            self.admin.execute(grant).await;
+            self.admin.execute(faults::GRANT_CREATE).await;
             let retention = format!("--retention={}d", self.retention_days);
             let adopt = ["adopt", "--inbox=inbox", "--yes", &retention];
             self.kill_after(Duration::from_millis(delay / 4), &adopt)
                 .await;
             self.program(&adopt).run().await.success();
+            self.follow_guard().await;
         } else {
             self.kill_after(Duration::from_secs(50), CANCEL).await;
         }
@@ -44,6 +46,23 @@ impl World {
         self.partitions.clear();
         self.run().await;
         self.messages.lock().unwrap().is_adopting = false;
+    }
+
+    /// Lets the checks and the faults find the inbox's objects without their schema. An adoption
+    /// chooses another schema if a retention hold has left its saved rows in the former one.
+    async fn follow_guard(&mut self) {
+        let schema = "select pronamespace::regnamespace::text
+            from pg_trigger join pg_proc on pg_proc.oid = tgfoid
+            where tgrelid = 'inbox'::regclass and tgname = 'inboxd_guard'";
+        self.schema = self.admin.value(schema).await;
+        self.note(format!("  the partitions are in {}", self.schema));
+        let search = format!(
+            "alter role postgres set search_path = public, {}",
+            self.schema
+        );
+        self.admin.execute(&search).await;
+        // Only new sessions get that setting.
+        self.admin = Database::at(&self.admin.url);
     }
 
     async fn kill_after(&mut self, time: Duration, command: &[&str]) {

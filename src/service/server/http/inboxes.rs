@@ -316,9 +316,10 @@ pub(super) async fn change_policy(
     ))
 }
 
-/// Stops maintaining an inbox. The table keeps its messages, and still detects duplicates. A
-/// UUIDv7 inbox rejects all inserts once its partitions are used up: see its `runway_seconds`.
-/// If the inbox has been dropped, this also drops its duplicate filter, sequence and functions.
+/// Stops maintaining an inbox. The table keeps its messages, and the history names each open
+/// problem. A healthy inbox still detects duplicates. A UUIDv7 inbox rejects all inserts once its
+/// partitions are used up: see its `runway_seconds`. If the inbox has been dropped, this also drops
+/// its duplicate filter, sequence and functions.
 #[utoipa::path(
     delete, path = "/v1/inboxes/{name}", params(("name" = String, Path), ReasonQuery),
     responses((status = 204))

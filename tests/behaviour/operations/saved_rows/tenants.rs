@@ -67,6 +67,8 @@ async fn a_tenant_that_has_the_functions_of_a_former_one_does_not_get_its_saved_
 
     let adopt = ["adopt", "--yes", "--inbox=globex.inbox"];
     scenario.ok(&[&adopt[..], &SHORT].concat()).await;
+    // With its policy, the clone has taken over the loss of the dropped inbox.
+    scenario.follow_remedy().await;
     assert_gets_nothing(&scenario, "globex.inbox").await;
 }
 
