@@ -14,6 +14,9 @@ use crate::service::{
     run::Context,
 };
 
+/// The partitions of this many days meet each gap of a weekly or monthly schedule.
+const DAYS_OF_SCHEDULE: i64 = 31;
+
 #[derive(Serialize)]
 pub(crate) struct Forecast {
     daily_partitions_from: DateTime<Utc>,
@@ -39,8 +42,11 @@ struct Dates {
     now: DateTime<Utc>,
     daily_partitions_from: DateTime<Utc>,
     original_removed_at: DateTime<Utc>,
-    /// The time from the start of a daily partition to its removal.
-    partition_lifetime: TimeDelta,
+    /// A sparse schedule can remove the original table this late, which the sizes assume.
+    original_removed_by: DateTime<Utc>,
+    /// The bounds of the time from the start of a daily partition to its removal.
+    shortest_lifetime: TimeDelta,
+    longest_lifetime: TimeDelta,
 }
 
 /// The future runs of a table that is about to become this inbox.
@@ -92,13 +98,21 @@ impl Dates {
     fn forecast(inbox: &Inbox, timetable: &Timetable, now: DateTime<Utc>) -> Option<Self> {
         let original = inbox.partitions.first()?;
         let start = original.range.to.instant()?;
-        let first_day = Day::containing(start);
-        let first = Partition::new(inbox.object_names().partition(first_day), first_day.into());
+        let (mut shortest_lifetime, mut longest_lifetime) = (TimeDelta::MAX, TimeDelta::zero());
+        for day in (0..DAYS_OF_SCHEDULE).map(|days| Day::containing(start).plus(days)) {
+            let daily = Partition::new(inbox.object_names().partition(day), day.into());
+            shortest_lifetime =
+                shortest_lifetime.min(timetable.removal_date(&daily)? - day.start());
+            longest_lifetime =
+                longest_lifetime.max(timetable.latest_removal(&daily)? - day.start());
+        }
         Some(Self {
             now,
             daily_partitions_from: start.max(now),
             original_removed_at: timetable.removal_date(original)?,
-            partition_lifetime: timetable.removal_date(&first)? - start,
+            original_removed_by: timetable.latest_removal(original)?,
+            shortest_lifetime,
+            longest_lifetime,
         })
     }
 
@@ -122,7 +136,7 @@ impl Dates {
         vec![
             format!("New rows go into daily partitions {start}."),
             format!(
-                "The original table is {removed} with all its rows on {}{condition}.",
+                "The original table is {removed} with all its rows on {} or later{condition}.",
                 format::date_with_year(self.original_removed_at),
             ),
         ]
@@ -144,12 +158,12 @@ impl DiskSpace {
         // New rows fill the space of deleted ones before the original table grows.
         let original_rows = usage.rows + rows_in(dates.daily_partitions_from - dates.now);
         let original_bytes = bytes.max(original_rows * row_bytes) + original_rows * filter_bytes;
-        let later_rows = rows_in(dates.original_removed_at - dates.daily_partitions_from);
+        let later_rows = rows_in(dates.original_removed_by - dates.daily_partitions_from);
 
-        let long_run_max_bytes = rows_in(dates.partition_lifetime) * bytes_per_row;
+        let long_run_max_bytes = rows_in(dates.longest_lifetime) * bytes_per_row;
         Some(Self {
             peak_bytes: long_run_max_bytes.max(original_bytes + later_rows * bytes_per_row),
-            long_run_min_bytes: rows_in(dates.partition_lifetime - one_day) * bytes_per_row,
+            long_run_min_bytes: rows_in(dates.shortest_lifetime - one_day) * bytes_per_row,
             long_run_max_bytes,
             rows_per_day,
             bytes_per_row,

@@ -18,7 +18,6 @@ use crate::service::{
     health::{InboxView, PartitionView, Problem, Snapshot, Status},
     inbox::{Day, Inbox, PartitionBy, Policy, QualifiedName},
     inspect,
-    plan::Action,
     postgres::{
         Database, Event, RunRecord, StepRecord,
         ddl::default_table::{NO_CONFLICT_TARGET, example_insert_sql},
@@ -321,7 +320,7 @@ pub(super) fn partitions(partitions: &[PartitionView]) -> String {
         "STATE",
         "ROWS",
         "SIZE",
-        "REMOVAL DUE",
+        "REMOVAL NOT BEFORE",
         "HOLD",
     ];
     let mut text = String::new();
@@ -338,13 +337,18 @@ fn partition_cells(partition: &PartitionView) -> [String; 7] {
         // An adopted table also covers all earlier days.
         None => format!("up to {day}"),
     });
+    let date = partition.removal_at.map(format::timestamp);
+    let removal = match (date, partition.removal_obstacle) {
+        (Some(date), Some(obstacle)) => Some(format!("{date} ({obstacle})")),
+        (date, obstacle) => date.or(obstacle.map(String::from)),
+    };
     let cells = [
         day,
         Some(partition.table.clone()),
         Some(partition.state.to_string()),
         partition.rows_estimate.map(|rows| rows.to_string()),
         partition.bytes.map(format::bytes),
-        partition.removal_at.map(format::timestamp),
+        removal,
         partition.hold.clone(),
     ];
     cells.map(|cell| cell.unwrap_or_else(|| "-".into()))
@@ -458,12 +462,14 @@ pub(super) fn plan(plan: &Plan) -> String {
 
     let routine_from = Day::containing(plan.from).plus(2).start();
     let (listed, routine): (Vec<&PlannedStep>, Vec<_>) = plan.steps.iter().partition(|planned| {
-        let is_removal = matches!(planned.step.action, Action::Drop(_) | Action::Keep(_));
-        planned.at < routine_from || is_removal || planned.is_kept
+        planned.at < routine_from || planned.step.action.ends_removal() || planned.is_kept
     });
     for steps_of_day in listed.chunk_by(|a, b| Day::containing(a.at) == Day::containing(b.at)) {
         text += &format!("{}\n", date(steps_of_day[0].at, clock::now()));
         text.extend(steps_of_day.iter().copied().map(planned_step_lines));
+    }
+    if listed.iter().any(|it| it.step.action.ends_removal()) {
+        text += "A scheduled run makes each removal on its date or later.\n";
     }
     if !routine.is_empty() {
         text += &format!(
@@ -478,7 +484,7 @@ pub(super) fn plan(plan: &Plan) -> String {
     }
     if let Some((at, partition)) = &plan.next_removal {
         let (at, partition) = (time(*at, clock::now()), one_line(partition));
-        text += &format!("The next removal is that of {partition}, on {at}.\n");
+        text += &format!("The next removal is that of {partition}, on {at} or later.\n");
     }
     text
 }

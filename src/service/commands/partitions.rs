@@ -8,7 +8,10 @@ use crate::service::{
     error::{Error, Result},
     health::{InboxView, PartitionView},
     inbox::{Day, Partition},
-    postgres::catalog::statistics::{self, Refresh},
+    postgres::{
+        Store,
+        catalog::statistics::{self, Refresh},
+    },
     run::Context,
 };
 
@@ -28,9 +31,10 @@ pub(crate) async fn list(context: &Context) -> Result<Vec<PartitionView>> {
         Refresh::Everything,
     )
     .await?;
+    let last_run = Store::open(&mut session).await?.last_finished_run().await?;
     let views = inboxes
         .iter()
-        .map(|inbox| InboxView::new(inbox, &measured, &observation));
+        .map(|inbox| InboxView::new(inbox, &measured, &observation, last_run.as_ref()));
     Ok(views.flat_map(|view| view.partitions).collect())
 }
 

@@ -33,7 +33,7 @@ pub(crate) struct Plan {
 
 #[derive(Debug, Serialize, ToSchema)]
 pub(crate) struct PlannedStep {
-    /// When a run will apply the step, by the database's clock.
+    /// When a run will apply the step, by the database's clock. A removal can come later.
     pub(crate) at: DateTime<Utc>,
     #[serde(flatten)]
     pub(crate) step: Step,

@@ -12,8 +12,8 @@ use crate::clock;
 use crate::service::{
     format,
     inbox::{Day, FilterProgress, Inbox, Partition, PartitionBy, Policy, QualifiedName, Stage},
-    plan::{Action, Timetable, plan},
-    postgres::catalog::statistics::StatisticsByTable,
+    plan::{Action, Step, Timetable, plan},
+    postgres::{RunRecord, catalog::statistics::StatisticsByTable, store::runs::StepOutcome},
     run::Observation,
 };
 
@@ -106,13 +106,14 @@ impl InboxView {
         observation: &Observation,
         statistics: &StatisticsByTable,
         problems: &[Problem],
+        last_run: Option<&RunRecord>,
     ) -> Vec<Self> {
         let mut views = Vec::new();
         for inbox in &observation.inboxes {
             let settings = observation.scope.settings_for(inbox.name());
             views.push(Self {
                 pending_change: settings.pending_change(inbox.policy()),
-                ..Self::new(inbox, statistics, observation)
+                ..Self::new(inbox, statistics, observation, last_run)
             });
         }
         for table in &observation.unusable_tables {
@@ -130,6 +131,7 @@ impl InboxView {
         inbox: &Inbox,
         statistics: &StatisticsByTable,
         observation: &Observation,
+        last_run: Option<&RunRecord>,
     ) -> Self {
         let now = observation.now;
         let policy = inbox.policy();
@@ -162,8 +164,25 @@ impl InboxView {
             ..Self::default()
         };
         view.explain_unknown_measures(observation);
-        view.add_absent_partitions(inbox, statistics, observation, &timetable);
+        let due = plan(inbox, observation.conditions_without_pause());
+        view.add_absent_partitions(inbox, statistics, observation, &timetable, &due);
+        view.note_due_removals(&due, last_run);
         view
+    }
+
+    fn note_due_removals(&mut self, due: &[Step], last_run: Option<&RunRecord>) {
+        // The condition may have been removed since the last run.
+        let keep_while = self.policy.as_ref().and_then(|it| it.keep_while.as_ref());
+        let still_applies = |outcome: &&StepOutcome| {
+            keep_while.is_some() || !matches!(outcome, StepOutcome::Kept(_))
+        };
+        for step in due.iter().filter(|step| step.action.ends_removal()) {
+            let table = step.table().to_string();
+            if let Some(view) = self.partitions.iter_mut().find(|it| it.table == table) {
+                let outcome = last_run.and_then(|run| run.outcome_of(step));
+                view.note_due_removal(outcome.filter(still_applies));
+            }
+        }
     }
 
     /// The view of a table that should be an inbox but is not. All of its numbers are unknown.
@@ -210,6 +229,7 @@ impl InboxView {
         statistics: &StatisticsByTable,
         observation: &Observation,
         timetable: &Timetable,
+        due: &[Step],
     ) {
         let now = observation.now;
         let view_of =
@@ -221,12 +241,12 @@ impl InboxView {
             }
         }
 
-        for step in plan(inbox, observation.conditions_without_pause()) {
-            if let Action::Create(target) | Action::Attach(target) = step.action
+        for step in due {
+            if let Action::Create(target) | Action::Attach(target) = &step.action
                 && inbox.lost(now).all(|lost| lost.range != target.range)
             {
                 self.partitions
-                    .push(PartitionView::missing(target, inbox, timetable));
+                    .push(PartitionView::missing(target.clone(), inbox, timetable));
             }
         }
         for partition in inbox.detached().filter(|partition| partition.is_removing()) {

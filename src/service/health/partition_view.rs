@@ -10,7 +10,7 @@ use crate::service::{
     format::date,
     inbox::{Day, Inbox, Partition, QualifiedName},
     plan::{Target, Timetable},
-    postgres::catalog::statistics::StatisticsByTable,
+    postgres::{catalog::statistics::StatisticsByTable, store::runs::StepOutcome},
     run::Observation,
 };
 
@@ -38,9 +38,15 @@ pub(crate) struct PartitionView {
     pub(crate) vacuums: Option<i64>,
     /// The size of the partition and of its saved rows on disk, in bytes.
     pub(crate) bytes: Option<i64>,
-    /// When the service removes the partition, given its schedule and any pause. `keep_while` or a
-    /// busy standby can delay the removal. `null` if the partition stays.
+    /// The time before which no scheduled run removes the partition, given the policy and any
+    /// pause. A run that somebody requests ignores the schedule. `null` if the partition stays, or
+    /// if `keep_while` is keeping it.
     pub(crate) removal_at: Option<DateTime<Utc>>,
+    /// Why the last run has not removed the partition, although that was due. Otherwise `null`.
+    pub(crate) removal_obstacle: Option<&'static str>,
+    /// Whether a run that somebody requests now would try to remove the partition.
+    #[serde(skip)]
+    pub(crate) is_removal_due: bool,
     /// The reason for the partition's retention hold, which protects it from removal. `null` if the
     /// partition has no retention hold.
     pub(crate) hold: Option<String>,
@@ -138,6 +144,20 @@ impl PartitionView {
             to: target.range.to.instant(),
             ..Self::default()
         }
+    }
+
+    /// Notes that the removal is due, and what became of it in the last run.
+    pub(super) fn note_due_removal(&mut self, outcome: Option<&StepOutcome>) {
+        self.is_removal_due = true;
+        self.removal_obstacle = match outcome {
+            Some(StepOutcome::Kept(_)) => {
+                self.removal_at = None;
+                Some("a row matches keep_while")
+            }
+            Some(StepOutcome::Failed(_)) => Some("the last attempt failed"),
+            Some(StepOutcome::Postponed) => Some("a standby is busy"),
+            Some(StepOutcome::Done) | None => None,
+        };
     }
 
     /// Formats the day for display, such as `Fri 25 Dec`.

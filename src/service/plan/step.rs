@@ -269,6 +269,11 @@ impl Action {
             Self::CountDoubled => "count the messages that were processed twice in",
         }
     }
+
+    /// Whether this is the last step of a partition's removal.
+    pub(crate) fn ends_removal(&self) -> bool {
+        matches!(self, Self::Drop(_) | Self::Keep(_))
+    }
 }
 
 /// The partition that an action changes.

@@ -24,7 +24,7 @@ pub(super) enum RunReason {
     PendingSettings(QualifiedName),
     /// This inbox has come from a dump, and no run has made its count due yet.
     Restored(QualifiedName),
-    /// A partition has expired. The run begins its removal delay, so that the removal date does
+    /// A partition has expired. The run begins its removal delay, so that the removal does
     /// not depend on whether the nightly run comes a second before or after the expiry.
     Expiry,
     /// The catalog shows that a deduplication gap has begun or ended. Only a run records that.

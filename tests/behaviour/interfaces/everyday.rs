@@ -55,7 +55,7 @@ async fn all_interfaces_list_the_same_partitions() {
             assert_eq!(listed[index][field], served[index][field]);
         }
     }
-    assert_contains(&table, "kB  2027-03-10 12:10");
+    assert_contains(&table, "kB  2027-03-10 12:0");
     let misspelt = scenario.inboxd(&["partitions", "--inbox=inbx"]).run().await;
     misspelt.fails(1, "public.inbx is not an inbox");
 }
@@ -113,7 +113,7 @@ async fn nothing_is_promised_for_the_time_of_a_pause() {
     assert_contains(&text(&service, "/").await, "run: Thu 2 Mar 2028 03:00");
     assert_contains(
         &scenario.ok(&["partitions"]).await.stdout,
-        "2028-03-02 18:10",
+        "2028-03-02 18:0",
     );
     assert_contains(
         &scenario.ok(&["plan", "--days=1"]).await.stdout,
@@ -289,9 +289,17 @@ async fn the_history_of_a_former_inbox_is_shown_with_any_limit() {
     scenario.ok(&["unmanage", "--inbox=inbox"]).await;
     scenario.ok(&["pause", "--for=1h"]).await;
     scenario.ok(&["resume"]).await;
-    scenario
-        .ok(&["history", "--inbox=inbox", "--limit=2"])
-        .await;
+    // The last two events concern the whole database, so only a higher limit reaches the inbox's.
+    for (limit, has_unmanage) in [("--limit=2", false), ("--limit=3", true)] {
+        let history = scenario.ok(&["history", "--inbox=inbox", limit]).await;
+        assert_contains(&history.stdout, "pause until");
+        assert_contains(&history.stdout, "resume");
+        assert_eq!(
+            history.stdout.contains("unmanage public.inbox"),
+            has_unmanage,
+            "{history:?}"
+        );
+    }
     let misspelt = scenario.inboxd(&["history", "--inbox=inbx", "--limit=2"]);
     misspelt.run().await.fails(1, "is not an inbox");
 }

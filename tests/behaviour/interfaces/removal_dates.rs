@@ -1,11 +1,11 @@
-//! Every interface announces the date on which the service then removes a partition.
+//! Every interface announces the same date, before which no scheduled run removes a partition.
 
 use std::collections::BTreeMap;
 
 use chrono::{DateTime, Datelike, TimeDelta, TimeZone, Utc};
 use serde_json::Value;
 
-use crate::support::scenario::{Scenario, UUIDV7};
+use crate::support::scenario::{FIRST_DAY, Scenario, UUIDV7};
 
 const EVERY_TEN_MINUTES: &str = "*/10 * * * *";
 
@@ -72,7 +72,7 @@ async fn each_partition_of_a_new_inbox_has_the_date_of_the_plan() {
     let scenario = Scenario::empty().await;
     let listed = announce(&scenario, "0 3 * * *", None).await;
     let first = listed["inboxd_partitions.inbox_2027_03_01"];
-    assert_eq!(first.to_string(), "2027-03-05 03:00:00 UTC");
+    assert_eq!(first.to_string(), "2027-03-04 03:00:00 UTC");
 
     let service = scenario.serve().await;
     let served = service.send("GET", "/v1/inboxes/inbox/partitions").await;
@@ -81,12 +81,66 @@ async fn each_partition_of_a_new_inbox_has_the_date_of_the_plan() {
         assert_eq!(listed[&table], at, "{table}");
     }
     let page = service.send("GET", "/inbox?name=inbox").await;
-    assert!(page.text().await.unwrap().contains("Fri 5 Mar 03:00"));
+    assert!(page.text().await.unwrap().contains("Thu 4 Mar 03:00"));
+}
+
+#[tokio::test]
+async fn a_partition_that_keep_while_keeps_has_the_reason_instead_of_a_date() {
+    let policy = [
+        "--retention=1d",
+        "--removal-delay=0s",
+        "--keep-while=topic = 'test'",
+    ];
+    let scenario = Scenario::inbox_with(&policy).await;
+    scenario.live_days(1).await;
+    scenario.skip_days(2);
+    scenario.run().await;
+
+    let reason = "a row matches keep_while";
+    let table = scenario.ok(&["partitions"]).await.stdout;
+    let row = table
+        .lines()
+        .find(|row| row.starts_with(FIRST_DAY))
+        .unwrap();
+    assert!(row.contains(reason) && !row.contains("UTC"), "{table}");
+
+    // The first run of the service is not a scheduled one, and tries no removal.
+    let service = scenario.serve().await;
+    let served = service.send("GET", "/v1/inboxes/inbox/partitions").await;
+    let served: Value = served.json().await.unwrap();
+    assert_eq!(served["items"][0]["removal_at"], Value::Null);
+    assert_eq!(served["items"][0]["removal_obstacle"], reason);
+    assert!(served["items"][1]["removal_at"].is_string(), "{served}");
+    let page = service.send("GET", "/inbox?name=inbox").await;
+    assert!(page.text().await.unwrap().contains(&format!(">{reason}<")));
+
+    scenario.ok(&["policy", "--keep-while="]).await;
+    let listed = json(&scenario, EVERY_TEN_MINUTES, &["partitions"]).await;
+    assert!(listed[0]["removal_at"].is_string(), "{listed}");
+}
+
+#[tokio::test]
+async fn the_forecast_of_the_disk_assumes_the_latest_removal_of_a_weekly_schedule() {
+    let scenario = Scenario::empty().await;
+    let table = "create table old (id int primary key);
+        insert into old select generate_series(1, 10000); analyze old";
+    scenario.app.execute(table).await;
+    let dry_run = ["adopt", "--inbox=old", "--dry-run", "--retention=1d"];
+    let disk = json(&scenario, "0 3 * * 7", &dry_run).await["forecast"]["disk"].take();
+    let number = |field: &str| disk[field].as_i64().unwrap();
+    let days = |field| number(field) / number("rows_per_day") / number("bytes_per_row");
+
+    // Thursday's partition is due on Sunday, or can miss that run and stay for another week.
+    assert_eq!(
+        ["long_run_min_bytes", "long_run_max_bytes"].map(days),
+        [2, 10]
+    );
 }
 
 /// Moves the service's clock to these minutes of each day, and compares what is left each evening
-/// with what was announced.
+/// with what was announced. Only a sparse schedule may be late, by one day.
 async fn live_until_the_removals(cron: &str, pause: Option<&str>, minutes: fn(i64) -> Vec<i64>) {
+    let days_late = u32::from(cron != EVERY_TEN_MINUTES);
     let scenario = Scenario::empty().await;
     let announced = announce(&scenario, cron, pause).await;
     let config = format!("observer.interval = '300ms'\nschedule.cron = '{cron}'");
@@ -102,7 +156,7 @@ async fn live_until_the_removals(cron: &str, pause: Option<&str>, minutes: fn(i6
         .map(first_of)
         .into_iter()
         .max();
-    for day in 2..=last_day.unwrap() {
+    for day in 2..=last_day.unwrap() + days_late {
         let midnight = Utc.with_ymd_and_hms(2027, 3, day, 0, 0, 0).unwrap();
         for (index, minute) in minutes(day.into()).into_iter().enumerate() {
             let time = midnight + TimeDelta::minutes(minute);
@@ -118,7 +172,12 @@ async fn live_until_the_removals(cron: &str, pause: Option<&str>, minutes: fn(i6
         }
         for (table, at) in &announced {
             let exists = scenario.exists(table).await;
-            assert_eq!(exists, day < at.day(), "{table} on day {day}, not {at}");
+            let is_in_time = if exists {
+                day < at.day() + days_late
+            } else {
+                day >= at.day()
+            };
+            assert!(is_in_time, "{table} on day {day}, with the date {at}");
         }
     }
 }
@@ -131,7 +190,7 @@ async fn the_default_schedule_removes_on_the_announced_date() {
 
 #[tokio::test]
 #[ignore = "slow"]
-async fn a_daily_schedule_removes_on_the_announced_date_even_if_the_nightly_run_is_early() {
+async fn a_daily_schedule_removes_within_a_day_of_the_date_even_if_the_nightly_run_is_early() {
     // Each night closes its partition just before the one of the previous night expires.
     live_until_the_removals("0 0 * * *", None, |day| vec![0, 8 - day, 8]).await;
 }

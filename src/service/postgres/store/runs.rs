@@ -81,6 +81,12 @@ impl RunRecord {
         }
     }
 
+    /// What became of the change to which a step belongs, such as the removal of a partition.
+    pub(crate) fn outcome_of(&self, step: &Step) -> Option<&StepOutcome> {
+        let last = self.steps.iter().rfind(|it| it.step.belongs_with(step));
+        last.map(|record| &record.outcome)
+    }
+
     /// The error of this run's count of doubled messages in an inbox. `None` if no count has
     /// failed, or if none is due any more.
     pub(crate) fn error_of_count(&self, inbox: &Inbox) -> Option<&Error> {
@@ -137,6 +143,18 @@ pub(crate) fn prune_sql() -> Sql {
 
 pub(super) fn select_by_id_sql(id: i64) -> Sql {
     select_newest_sql(sql!("id = {id}", id))
+}
+
+/// Returns the query for whether the latest pause was stored before a run ended. A pause has no
+/// recorded start, so this compares the transactions that wrote the two rows.
+pub(super) fn follows_pause_sql(id: i64) -> Sql {
+    sql!(
+        "select exists (
+           select from inboxd.runs, inboxd.pause
+           where id = {id} and age(pause.xmin) > age(runs.xmin)
+         )",
+        id
+    )
 }
 
 pub(super) fn select_last_finished_sql() -> Sql {

@@ -44,7 +44,7 @@ async fn inbox_of_one_day(mode: &str) -> Scenario {
 }
 
 #[tokio::test]
-async fn a_removal_is_dated_by_the_runs_that_the_schedule_makes() {
+async fn a_removal_is_dated_by_the_first_scheduled_run_after_its_delay() {
     for mode in [GUARDED, UUIDV7] {
         let scenario = inbox_of_one_day(mode).await;
         for (cron, days, expected) in [
@@ -52,10 +52,14 @@ async fn a_removal_is_dated_by_the_runs_that_the_schedule_makes() {
             (
                 SUNDAYS,
                 "5",
-                &["01 on 07T03:00", "02 on 07T03:00", "03 on 07T03:00"],
+                &[
+                    "01 on 07T03:00",
+                    "02 on 07T03:00",
+                    "03 on 07T03:00",
+                    "04 on 07T03:00",
+                ],
             ),
-            // A gap between two runs counts for at most half of the removal delay.
-            ("0 3 * * *", "3", &["01 on 05T03:00"]),
+            ("0 3 * * *", "3", &["01 on 04T03:00", "02 on 05T03:00"]),
             ("30 23 * * *", "3", &["01 on 04T23:30", "02 on 05T23:30"]),
             ("0 3 1 1 *", "30", &[]),
         ] {
@@ -69,13 +73,14 @@ async fn a_removal_is_dated_by_the_runs_that_the_schedule_makes() {
 
 #[tokio::test]
 #[ignore = "slow"]
-async fn the_service_removes_a_partition_at_the_time_that_it_has_forecast() {
+async fn a_daily_schedule_can_remove_a_partition_a_day_after_its_date() {
     let scenario = inbox_of_one_day(UUIDV7).await;
     let service = scenario.serve().await;
     let plan = service.send("GET", "/v1/plan?days=3").await;
     let plan: Value = serde_json::from_str(&plan.text().await.unwrap()).unwrap();
-    assert_eq!(dates(&plan["steps"], "drop"), ["01 on 05T03:00"]);
+    assert_eq!(dates(&plan["steps"], "drop")[0], "01 on 04T03:00");
 
+    // A gap between two runs counts for at most half of the removal delay.
     for day in 3..=5 {
         for time in [march(day, "00:02"), march(day, "03:00")] {
             assert!(scenario.exists("inbox_2027_03_01").await, "{time}");
@@ -86,6 +91,25 @@ async fn the_service_removes_a_partition_at_the_time_that_it_has_forecast() {
     scenario
         .wait_for("select where to_regclass('inbox_2027_03_01') is null")
         .await;
+}
+
+#[tokio::test]
+#[ignore = "slow"]
+async fn a_restart_does_not_make_a_weekly_schedule_remove_a_partition_before_its_date() {
+    let scenario = inbox_of_one_day(UUIDV7).await;
+    let steps = plan(&scenario, SUNDAYS, &["--json", "--days=14"]).await;
+    let announced = dates(&steps.json(), "drop");
+
+    // The partition of the 4th expires on Saturday. The restart at noon counts towards its delay.
+    let config = format!("schedule.cron = '{SUNDAYS}'");
+    for time in [march(6, "00:00"), march(6, "12:01"), march(7, "03:01")] {
+        assert!(scenario.exists("inbox_2027_03_04").await, "{time}");
+        scenario.server.clock.set(time);
+        let service = scenario.inboxd(&["serve"]).config(&config).start();
+        service.status_after("/last_run/started_at", time).await;
+    }
+    assert!(!scenario.exists("inbox_2027_03_04").await);
+    assert_eq!(announced[3], "04 on 07T03:00");
 }
 
 #[tokio::test]
