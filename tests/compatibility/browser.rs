@@ -8,8 +8,8 @@ use serde_json::Value;
 use tokio::{process::Command, time::timeout};
 
 use crate::support::{
-    ADMIN_TOKEN, Database, PATIENCE, eventually,
-    scenario::{Scenario, attempt, insert, message_id},
+    ADMIN_TOKEN, Database, PATIENCE, eventually, free_port, inboxd,
+    scenario::{FIRST_PARTITION, Scenario, attempt, insert, message_id},
     shards::{Shards, name},
     succeeded,
 };
@@ -91,6 +91,32 @@ async fn the_page_explains_a_refused_token_a_wrong_address_an_untested_inbox_and
     service.wait_for_listener().await;
 
     run_browser("troubles.mjs", &[&service.url, &scenario.admin.url, path]).await;
+}
+
+#[tokio::test]
+async fn run_maintenance_names_its_removals_and_the_focus_stays_on_its_day() {
+    let scenario = Scenario::first_partition_due().await;
+    let service = scenario.serve().await;
+    run_browser("removals.mjs", &[&service.url]).await;
+    assert!(!scenario.exists(FIRST_PARTITION).await);
+}
+
+#[tokio::test]
+async fn a_page_shows_no_outdated_status_and_leads_to_no_dead_end() {
+    let scenario = Scenario::inbox().await;
+    let service = scenario.serve().await;
+    let empty = scenario.server.database().await;
+    let without_inbox = inboxd(&empty, &["serve"]).start();
+    let nowhere = Database::on_port(free_port(), "postgres");
+    let without_database = inboxd(&nowhere, &["serve"]).start();
+    let without_tokens = inboxd(&empty, &["serve"]).without_token().start();
+
+    let mut arguments = vec![service.url.as_str(), scenario.admin.url.as_str()];
+    for other in [&without_inbox, &without_database, &without_tokens] {
+        other.wait_for_listener().await;
+        arguments.push(&other.url);
+    }
+    run_browser("dead_ends.mjs", &arguments).await;
 }
 
 /// `DATABASES=100` runs it at full size.

@@ -151,7 +151,7 @@ async fn first_removal_note(
     Ok(removals.iter().min().map(|first| {
         let partitions = removals.iter().filter(|at| *at == first).count();
         format!(
-            "The first removal is due on {}, and takes all rows of {}.",
+            "The first removal is due on {} or later, and takes all rows of {}.",
             format::time(*first, now),
             format::count(partitions, "existing partition")
         )

@@ -6,6 +6,7 @@ use super::{pause, wording::Description};
 use crate::service::{
     error::{Error, Result},
     inbox::QualifiedName,
+    plan::Action,
     postgres::{
         Pause, RunRecord, StepRecord, Store,
         store::{self, runs::StepOutcome},
@@ -21,7 +22,7 @@ pub(crate) const RUN: Description = Description {
 
 const LISTED_RUNS: u32 = 50;
 
-/// A run, with the pause that is in force now. That explains why a run has done nothing.
+/// A run, with the present pause if the run has met it. That explains why it has done nothing.
 pub(crate) struct RunReport {
     pub(crate) run: RunRecord,
     pause: Option<Pause>,
@@ -43,6 +44,21 @@ impl fmt::Display for RunReport {
         } else {
             write!(f, "has finished, with {}.", run.outcome_text())?;
         }
+        for record in &run.steps {
+            match (&record.step.action, &record.outcome) {
+                (Action::Drop(target), StepOutcome::Done) => {
+                    write!(f, "\nDropped {}.", target.partition)?;
+                }
+                (Action::Keep(target), StepOutcome::Done) => {
+                    write!(
+                        f,
+                        "\nDetached {}, which stays as a table.",
+                        target.partition
+                    )?;
+                }
+                _ => {}
+            }
+        }
         Ok(())
     }
 }
@@ -63,7 +79,7 @@ pub(crate) async fn find(context: &Context, id: i64) -> Result<RunReport> {
         let text = format!("There is no maintenance run with the id {id}");
         return Err(Error::not_found(text));
     };
-    let pause = store.pause().await?;
+    let pause = store.pause_during_run(id).await?;
     Ok(RunReport { run, pause })
 }
 

@@ -168,11 +168,12 @@ impl Checker {
 
         let observation = evidence.observation;
         let untested_reasons = self.untested_reasons(&observation);
+        let last_run = evidence.last_run.as_ref();
         let snapshot = Snapshot {
             status: Status::of(&problems),
             observed_at: Some(observation.now),
             stale: false,
-            inboxes: InboxView::all(&observation, &self.statistics, &problems),
+            inboxes: InboxView::all(&observation, &self.statistics, &problems, last_run),
             untested: untested_reasons.keys().cloned().collect(),
             untested_reasons,
             untestable: self.untestable_inboxes(&observation),

@@ -5,7 +5,6 @@ mod attachments;
 mod day;
 mod defect;
 mod doubled;
-mod expiry;
 mod facts;
 mod filter;
 mod filter_planner;
@@ -21,6 +20,7 @@ mod partition;
 mod policy;
 mod policy_change;
 mod range;
+mod removal_progress;
 mod removal_rules;
 mod runway;
 mod safeguards;
@@ -35,7 +35,6 @@ pub(crate) use self::{
     day::Day,
     defect::{Defect, GuardDefect, LaggingSequence, Likeness, LostAccess, MissingAccess},
     doubled::Doubled,
-    expiry::{Expiry, GracePeriod, Stuck},
     facts::{
         Attachment, Citus, Column, DAY_COLUMN, Descendant, Function, Index, Inheritance,
         LoginObstacle, OwnObjects, Owner, Parent, Publication, Relation, ReplicaIdentity,
@@ -51,6 +50,7 @@ pub(crate) use self::{
     partition::{DetachedBy, HoldTrigger, Partition, PartitionRow, Stage},
     policy::{InvalidSetting, OnExpiry, PartitionBy, Policy},
     range::{Bound, Range, first_uuid, time_of_uuid},
+    removal_progress::{Expiry, GracePeriod, Stuck},
     removal_rules::RemovalRules,
     safeguards::Safeguards,
     saved_rows::{SavedRows, SavedRowsState},

@@ -124,10 +124,13 @@ async fn the_forecast_follows_the_policy_and_says_what_it_assumes() {
 
     scenario.app.execute("analyze inbox").await;
     for (flag, expected) in [
-        ("--retention=3650d", "rows on Sun 1 Mar 2037."),
-        ("--removal-delay=3d", "rows on Sat 13 Mar 2027."),
+        ("--retention=3650d", "rows on Sun 1 Mar 2037 or later."),
+        ("--removal-delay=3d", "rows on Sat 13 Mar 2027 or later."),
         ("--partition-by=message_id", "from Wed 3 Mar 00:00 UTC"),
-        ("--keep-while=done_at is null", "2027, unless a row matches"),
+        (
+            "--keep-while=done_at is null",
+            "or later, unless a row matches",
+        ),
         ("--on-expiry=keep", "Detached tables need further space"),
         ("--retention=7d", "holds the rows of one retention period"),
     ] {

@@ -7,7 +7,6 @@ import { createRequire } from 'node:module';
 const require = createRequire('/var/tmp/inboxd-browser/');
 const { chromium } = require('playwright-core');
 const axe = require.resolve('axe-core');
-const address = process.argv[2];
 const token = process.env.TOKEN;
 
 const quiet = [
@@ -24,7 +23,7 @@ export const browser = await chromium.launch({
 });
 
 // Opens the page. With a `login` such as `user:password@`, that is a part of the address.
-export async function open(options, login = '') {
+export async function open(options, login = '', address = process.argv[2]) {
   const context = await browser.newContext({
     httpCredentials: token && { username: 'anyone', password: token },
     ...options,

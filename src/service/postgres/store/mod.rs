@@ -206,6 +206,12 @@ impl<'a> Store<'a> {
         self.read_optional(pause::select_sql()).await
     }
 
+    /// Returns the pause that is in effect, unless it began after the end of this run.
+    pub(crate) async fn pause_during_run(&mut self, id: i64) -> Result<Option<Pause>> {
+        let follows_pause: bool = self.read_value(runs::follows_pause_sql(id)).await?;
+        Ok(self.pause().await?.filter(|_| follows_pause))
+    }
+
     /// Returns when the latest pause has ended, or will end. `None` if none is on record.
     pub(crate) async fn end_of_last_pause(&mut self) -> Result<Option<DateTime<Utc>>> {
         let end: Option<pause::End> = self.read_optional(pause::select_end_sql()).await?;

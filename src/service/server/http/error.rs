@@ -40,10 +40,12 @@ impl ApiError {
         StatusCode::from_u16(self.status).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR)
     }
 
-    /// The explanation as a sentence for a web page.
+    /// The explanation as a sentence for a web page. A name at its start keeps its spelling.
     pub(super) fn detail_as_sentence(&self) -> String {
         let mut text = format!("{}.", self.detail);
-        if let Some(first) = text.get_mut(..1) {
+        let word = self.detail.split(' ').next().unwrap_or_default();
+        let is_name = word.contains(['.', '_']) || word == "inboxd";
+        if !is_name && let Some(first) = text.get_mut(..1) {
             first.make_ascii_uppercase();
         }
         text

@@ -180,6 +180,7 @@ pub(super) fn unanswered(path: &str, error: &ApiError) -> ApiResult<Response> {
             "./{}",
             "../".repeat(path.matches('/').count().saturating_sub(1))
         ),
+        is_refusal: [StatusCode::UNAUTHORIZED, StatusCode::FORBIDDEN].contains(&error.status()),
         status: error.status().canonical_reason().unwrap_or_default(),
         text: error.detail_as_sentence(),
     };

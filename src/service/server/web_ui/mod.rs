@@ -42,6 +42,8 @@ const PAST_PARTITIONS: usize = 14;
 /// No bar is lower than this, so that an empty partition is visible.
 const MIN_BAR_PERCENT: i64 = 3;
 
+const NO_INBOX: &str = "No inbox was found in this database.";
+
 /// The data of `layout.html`, which all views share.
 pub(super) struct Frame {
     pub(super) snapshot: Arc<Snapshot>,
@@ -124,6 +126,8 @@ pub(super) struct UnansweredPage<'a> {
     pub(super) path: &'a str,
     /// The address of the overview, relative to `path`.
     pub(super) root: String,
+    /// Whether the client lacks access, so that the overview would refuse it too.
+    pub(super) is_refusal: bool,
     pub(super) status: &'a str,
     pub(super) text: String,
 }
@@ -147,9 +151,35 @@ impl Frame {
             (Status::Healthy, _) => "Healthy, but untested".into(),
             (Status::Warning, 1) => "1 warning".into(),
             (Status::Warning, count) => format!("{count} warnings"),
+            (Status::Failing, _) if self.is_new_database() => "No inbox yet".into(),
             (Status::Failing, _) if self.snapshot.stale => "Database unavailable".into(),
             (Status::Failing, _) => "Failing".into(),
         }
+    }
+
+    fn is_new_database(&self) -> bool {
+        // The overview of all databases has their problems, but is never stale.
+        self.snapshot.stale && self.snapshot.problems.iter().any(Problem::is_new_database)
+    }
+
+    /// Says which partitions a run would remove if somebody requested it now.
+    fn removals_of_run(&self) -> String {
+        if self.snapshot.stale && !self.is_new_database() {
+            return "Which partitions are due is unknown, because the database cannot be read."
+                .into();
+        }
+        let mut lines = String::new();
+        for inbox in &self.snapshot.inboxes {
+            let keep_while = inbox.policy.as_ref().and_then(|it| it.keep_while.as_ref());
+            let condition = keep_while.map_or("", |_| ", unless a row matches keep_while");
+            for partition in inbox.partitions.iter().filter(|it| it.is_removal_due) {
+                lines += &format!("\n{}{condition}", partition.table);
+            }
+        }
+        if lines.is_empty() || self.snapshot.paused.is_some() {
+            return "It will remove no partition.".into();
+        }
+        format!("It does not wait for the schedule, and will remove these partitions now:{lines}")
     }
 
     /// The problems that affect this inbox.
@@ -211,6 +241,9 @@ impl OverviewPage<'_> {
     /// The sentence after the headline. Only a failing inbox counts as affected.
     fn summary(&self) -> String {
         let snapshot = &self.frame.snapshot;
+        if self.frame.is_new_database() {
+            return NO_INBOX.into();
+        }
         let Some(observed_at) = snapshot.observed_at else {
             return "inboxd has not yet read the state of the inboxes.".into();
         };
@@ -231,7 +264,7 @@ impl OverviewPage<'_> {
         } else if affected > 0 {
             format!("Failing inboxes: {affected} of {all}.")
         } else if all == 0 {
-            "No inbox was found in this database.".into()
+            NO_INBOX.into()
         } else if let Some(problem) = snapshot.problems.first() {
             // Below a headline such as "1 warning", any other sentence would be read as its cause.
             match snapshot.problems.len() - 1 {

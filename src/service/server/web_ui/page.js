@@ -1,12 +1,15 @@
 // Refreshes the page, and sends button clicks to the API. All HTML is rendered on the server, which
 // also words what each command does and what it has done.
 //
-// A view is refreshed if it has an element with data-live. A button has these attributes:
+// A view is refreshed if it has an element with data-live. Otherwise only its header is, which has
+// the health status. A button has these attributes:
 //   data-request  the method and the path
 //   data-title    the heading of the dialog that asks for a reason
 //   data-effect   the text of that dialog
+//   data-outlook  what the command would do at present, which the open dialog keeps up to date
 //   data-subject  what the command applies to, unless that is the whole database
 //   data-hours    the dialog also asks for a duration
+//   data-obstacle why the end of that duration cannot be determined
 const REFRESH_MS = 3000;
 const TIMEOUT_MS = 10000;
 const RUN_POLL_MS = 500;
@@ -18,9 +21,12 @@ const NO_ANSWER =
 const byId = (id) => document.getElementById(id);
 const dialog = document.querySelector('dialog');
 
-// Shows the result of a button, until the user clicks on it or presses another button.
+// Shows the result of a button, until the user closes it or presses another button. Text between
+// backticks is code.
 function show(text) {
-  byId('result').textContent = text;
+  const asCode = (textContent) => Object.assign(document.createElement('code'), { textContent });
+  const parts = text.split('`').map((part, index) => (index % 2 ? asCode(part) : part));
+  byId('result').replaceChildren(...parts.filter(Boolean));
 }
 
 // Resolves a path against the page's address. That address may have a user name and a password,
@@ -43,17 +49,17 @@ async function call(url, request) {
   throw error;
 }
 
-// Loads the page again, or else says why what it shows is out of date.
-async function refresh() {
+// Loads a part of the page again, or else says why what it shows is out of date.
+async function refresh(part = '#state', path = '') {
   const request = { headers: { accept: 'text/html' }, signal: AbortSignal.timeout(TIMEOUT_MS) };
-  const html = await fetch(urlOf(''), request).then((response) => response.text()).catch(() => '');
+  const html = await fetch(urlOf(path), request).then((answer) => answer.text()).catch(() => '');
   const page = new DOMParser().parseFromString(html, 'text/html');
-  const state = page.getElementById('state');
 
   let outage = '';
-  if (state) {
+  if (page.getElementById('state')) {
     document.title = page.title;
-    keepingInput(() => update(byId('state'), state));
+    keepingInput(() => update(document.querySelector(part), page.querySelector(part)));
+    showOutlook();
   } else {
     const cause = page.getElementById('refusal')?.textContent ?? NO_ANSWER;
     outage = `This page shows the last known state. ${cause}`;
@@ -76,21 +82,33 @@ function update(old, fresh) {
 // Makes a change that may replace the search form or the focused control, and restores both.
 function keepingInput(change) {
   const focused = document.activeElement;
-  const position = controls().indexOf(focused);
   const inputs = [...document.querySelectorAll('[name=key]')];
   change();
 
   for (const input of inputs.filter((input) => !input.isConnected)) {
     byId(input.id)?.replaceWith(input);
   }
-  (focused.isConnected ? focused : controls()[position])?.focus({ preventScroll: true });
+  (focused.isConnected ? focused : successorOf(focused))?.focus({ preventScroll: true });
 }
 
-function controls() {
-  return [...document.querySelectorAll('#state :is(a, button, input)')];
+// The control that has replaced another: an equal one, or else one for the same thing. The position
+// says nothing, because rows come and go.
+function successorOf(old) {
+  const controls = [...document.querySelectorAll('#state :is(a, button, input)')];
+  const purpose = (control) => control.id || control.dataset.subject;
+  return (
+    controls.find((control) => control.isEqualNode(old)) ??
+    controls.find((control) => purpose(old) && purpose(control) === purpose(old))
+  );
 }
 
-// Asks for a reason in a dialog. Returns it with any request body, or undefined if cancelled.
+function showOutlook() {
+  const text = byId(dialog.dataset.button)?.dataset.outlook ?? '';
+  if (byId('outlook').textContent !== text) byId('outlook').textContent = text;
+}
+
+// Asks for a reason in a dialog. Returns it with any request body, or undefined if there is no
+// request to send.
 async function confirmWithReason(button) {
   const form = dialog.querySelector('form');
   const hasHours = 'hours' in button.dataset;
@@ -100,6 +118,8 @@ async function confirmWithReason(button) {
   byId('effect').textContent = button.dataset.effect;
   byId('confirm').textContent = button.textContent.replace('…', '');
   byId('hours').hidden = !hasHours;
+  dialog.dataset.button = button.id;
+  showOutlook();
 
   dialog.returnValue = '';
   dialog.showModal();
@@ -111,7 +131,9 @@ async function confirmWithReason(button) {
 
   // Count the pause from the database's present time, because the browser's clock may be wrong.
   await refresh();
-  const until = new Date(Date.parse(byId('age')?.dateTime) + hours * HOUR_MS);
+  const { obstacle } = byId(button.id)?.dataset ?? {};
+  if (obstacle) return show(`${obstacle}.\nNothing has changed.`);
+  const until = new Date(Date.parse(byId('age').dateTime) + hours * HOUR_MS);
   return { reason, body: JSON.stringify({ until }) };
 }
 
@@ -156,16 +178,17 @@ async function act(button) {
 }
 
 document.addEventListener('click', ({ target }) => {
-  // A click that selects a part of the result, such as a command, leaves it in place.
-  if (target === byId('result') && getSelection().isCollapsed) show('');
+  if (target === byId('close')) show('');
   if (target.dataset?.request && !dialog.open) act(target);
 });
 
 // One refresh follows another, so that a slow answer cannot replace a later one.
-async function refreshIfLive() {
-  if (!document.hidden && document.querySelector('[data-live]')) await refresh();
-  setTimeout(refreshIfLive, REFRESH_MS);
+async function keepRefreshing() {
+  // The overview has the same header, and needs no connection to the database.
+  const isLive = document.querySelector('[data-live]');
+  if (!document.hidden) await (isLive ? refresh() : refresh('header', './'));
+  setTimeout(keepRefreshing, REFRESH_MS);
 }
-setTimeout(refreshIfLive, REFRESH_MS);
+setTimeout(keepRefreshing, REFRESH_MS);
 
 document.documentElement.classList.add('script');

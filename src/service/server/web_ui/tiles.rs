@@ -103,7 +103,7 @@ fn disk_tile(inboxes: &[InboxView], now: Option<DateTime<Utc>>) -> Tile {
         Some((day, now)) => {
             let freed = format::bytes(bytes_removed_on(inboxes, day));
             format!(
-                "on disk; {freed} to be removed on {}",
+                "on disk; {freed} to be removed on {} or later",
                 date(day.start(), now)
             )
         }
