@@ -3,39 +3,14 @@
 //! From version 4.3 on, that timeout returns only the expired messages, and activates the standby,
 //! which overtakes the others. Closing the connection returns all of them, in their order.
 
-use std::{
-    collections::BTreeMap,
-    sync::{Mutex, Weak},
-    time::Duration,
-};
+use std::{sync::Weak, time::Duration};
 
-use tokio::time::{Instant, sleep};
+use tokio::time::sleep;
 
 use super::link::Link;
-use crate::consumer::lock;
 
 /// The default consumer timeout is 30 minutes. The rest is for a slow network or a busy process.
 const LONGEST_HOLD: Duration = Duration::from_secs(28 * 60);
-
-/// When each unacknowledged message has arrived, by its delivery tag.
-#[derive(Default)]
-pub(super) struct Arrivals(Mutex<BTreeMap<u64, Instant>>);
-
-impl Arrivals {
-    pub(super) fn add(&self, delivery_tag: u64) {
-        lock(&self.0).insert(delivery_tag, Instant::now());
-    }
-
-    pub(super) fn remove(&self, delivery_tag: u64) {
-        lock(&self.0).remove(&delivery_tag);
-    }
-
-    fn age_of_oldest(&self) -> Duration {
-        let arrivals = lock(&self.0);
-        let oldest = arrivals.values().next();
-        oldest.map_or(Duration::ZERO, Instant::elapsed)
-    }
-}
 
 /// Closes the link once it has held a message for too long. The consumer then connects again. This
 /// needs a task of its own, because a consumer with a full prefetch does not call its source.

@@ -14,7 +14,7 @@ use lapin::{
 };
 use tokio::sync::Mutex;
 
-use super::hold_limit::Arrivals;
+use super::arrivals::Arrivals;
 use crate::consumer::BoxError;
 
 /// AMQP's reply code for an orderly close.

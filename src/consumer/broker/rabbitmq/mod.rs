@@ -1,6 +1,7 @@
 //! Consumes from RabbitMQ (AMQP 0-9-1). Closing the connection requeues unacknowledged messages,
 //! and a quorum queue counts that against each of them.
 
+mod arrivals;
 mod hold_limit;
 mod link;
 mod prefetch;
