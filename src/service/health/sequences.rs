@@ -53,11 +53,12 @@ impl Sequences {
                 match catalog::lagging_sequences(session, table, &inbox.key, patience).await {
                     Ok(found) => search = Search { found, live_rows },
                     Err(error) if error.kind == ErrorKind::Unreachable => return Err(error),
-                    Err(error) if error.kind == ErrorKind::Busy => {
+                    // This role may not read the rows, or row-level security is forced.
+                    Err(error) if error.is_permission_denied() => search = Search::default(),
+                    Err(error) => {
+                        tracing::debug!(%error, inbox = %table.name, "could not check a sequence");
                         unchecked.push(table.name.clone());
                     }
-                    // This role may not read the rows, or row-level security is forced.
-                    Err(_) => search = Search::default(),
                 }
             }
 

@@ -76,7 +76,7 @@ pub(crate) enum Defect {
     PartitionConstraints(Vec<TableObject>),
     #[error("inboxd's comment on a partition was replaced or removed")]
     UnmarkedPartitions(Vec<QualifiedName>),
-    #[error("a sequence has reached its maximum value")]
+    #[error("a sequence is exhausted")]
     ExhaustedSequences(Vec<QualifiedName>),
     /// Only a health check looks for this, because the catalog does not show it.
     #[error("a sequence is about to repeat stored ids")]
