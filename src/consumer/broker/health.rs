@@ -74,6 +74,7 @@ pub enum Status {
     /// - Kafka has a partial outage: a broker does not answer, a partition cannot be fetched, the
     ///   group has no coordinator or cannot be joined, or offsets cannot be committed. These take
     ///   up to a minute to detect (see `docs/kafka.md`). The consumer processes what it can fetch.
+    /// - A Kafka partition is halted, until you reset the group's offset.
     Paused(String),
     /// [`Consumer::run`](super::Consumer::run) has ended.
     Stopped,

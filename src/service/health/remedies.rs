@@ -307,7 +307,8 @@ pub(super) fn describe(
             Kind::Sequence,
             "Inserts fail, because the next value does not fit the sequence or its column.",
             Remedy(format!(
-                "Change the type of the sequence {} and of its column to bigint.",
+                "Change the type of the sequence {} and of its column to bigint. If the sequence \
+                 has a `maxvalue` or `minvalue` of its own, widen that too.",
                 format::list(names)
             )),
         ),
@@ -427,7 +428,7 @@ pub(super) fn keyless_copies_problem(
     inboxd: &Command,
 ) -> Option<Problem> {
     let first = copies.first()?;
-    let summary = "the table is a copy of an inbox, and has no unique key";
+    let summary = "the table is a copy of an inbox, and its message key is not unique";
     let problem = Problem::warning(Kind::UnusableTable, summary)
         .detail(format!(
             "Duplicates are accepted in {}. A copy has the inbox's default for inbox_day, but \

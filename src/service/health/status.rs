@@ -64,7 +64,7 @@ pub(super) struct Evidence {
 ///     put the start of its retention in the future.
 /// 11. A test of the inbox or its disk fails, but messages keep being committed.
 /// 12. Inserts are slow, because the duplicate filter is far behind or overfull.
-/// 13. A copy of an inbox has no unique key.
+/// 13. The message key of a copy of an inbox is not unique.
 pub(super) fn judge(evidence: &Evidence, inboxd: &Command) -> Vec<Problem> {
     let observation = &evidence.observation;
     let mut problems = Vec::new();

@@ -110,7 +110,7 @@ async fn a_table_with_the_former_name_of_an_inbox_is_named_until_it_is_unmanaged
 
         scenario.ok(&["unmanage", "--inbox=inbox"]).await;
         scenario.live_days(1).await;
-        let keyless = "inbox: the table is a copy of an inbox, and has no unique key";
+        let keyless = "inbox: the table is a copy of an inbox, and its message key is not unique";
         assert_eq!(scenario.problems().await, [keyless]);
     }
 }

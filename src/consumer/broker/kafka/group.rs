@@ -87,7 +87,7 @@ impl Group {
         let first = Decision::HaltAt(cut).describe(partition, position);
         Some(match halts.count() {
             1 => first,
-            count => format!("{first}. In all, {count} partitions are halted; the log names each"),
+            count => format!("{first}. In all, {count} partitions are halted, each with a warning"),
         })
     }
 
@@ -153,8 +153,8 @@ impl Group {
         mem::take(&mut *lock(&self.latest_error_text))
     }
 
-    /// Suspends the partition whose offset librdkafka is resetting. Its warning names the partition,
-    /// and arrives before any record from the new offset.
+    /// Suspends the partition whose offset librdkafka is resetting. Its warning names the
+    /// partition, and arrives before any record from the new offset.
     fn overrule_reset(&self, warning: &str) {
         let warning = format!(" {warning}");
         for (Partition { topic, number }, bookmark) in lock(&self.bookmarks).iter_mut() {

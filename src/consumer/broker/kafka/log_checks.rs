@@ -175,8 +175,8 @@ impl Check<'_> {
 
     /// Returns the ends that can stand for Kafka's answer that it has no record since a time.
     ///
-    /// That answer can be wrong once DeleteRecords has passed a later record. So Kafka must find the
-    /// newest record that we know of, or else any record, unless the log is empty. The answer is
+    /// That answer can be wrong once DeleteRecords has passed a later record. So Kafka must find
+    /// the newest record that we know of, or else any record, unless the log is empty. It is
     /// also doubted while we know of a record from the future.
     fn credible_ends(
         &self,

@@ -280,7 +280,7 @@ impl Poller {
             number: origin.partition,
         };
         let Some(segment) = self.track(&partition, &delivery, origin.offset) else {
-            // Otherwise librdkafka could fetch the whole log. The next record repeats a failed pause.
+            // Otherwise librdkafka could fetch the whole log. If this fails, a record follows.
             let mut list = TopicPartitionList::new();
             list.add_partition(&partition.topic, partition.number);
             let _ = self.client.pause(&list);

@@ -109,8 +109,9 @@ impl Decision {
         let reset = format!("--topic {topic}:{number} --reset-offsets --execute");
         match self {
             Self::SkipToOldest(start) => format!(
-                "{outside}. The consumer continues with the oldest record, at offset {start}. Kafka \
-                 has deleted records that were not processed yet, so raise the topic's retention"
+                "{outside}. The consumer continues with the oldest record, at offset {start}. \
+                 Kafka has deleted records that were not processed yet, so raise the topic's \
+                 retention"
             ),
             Self::SkipToEnd(start) => format!(
                 "{outside}. The consumer skips to the end, at offset {start}, so the records that \
