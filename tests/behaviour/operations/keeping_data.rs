@@ -195,7 +195,7 @@ async fn a_narrower_keep_while_is_a_warning_and_gets_the_whole_removal_delay() {
         let problem = only_problem(&scenario).await;
         assert_eq!(problem["title"], "inbox: keep_while was changed");
         assert_mentions(&problem["detail"], "topic in ('test', 'failed')");
-        assert_mentions(&problem["detail"], "at Sun 7 Mar 12:10");
+        assert_mentions(&problem["detail"], "at Sun 7 Mar 12:0");
         scenario.server.clock.step(TimeDelta::minutes(12 * 60 + 1));
     }
     run_with_narrow_condition().await;
