@@ -28,7 +28,7 @@ use super::{
     starts,
     unacknowledged::{Partition, Partitions},
 };
-use crate::consumer::{broker::health::Health, lock};
+use crate::consumer::lock;
 
 /// The facility of librdkafka's log. Its only warning says that an offset is outside the log, which
 /// librdkafka reports in no other way.
@@ -53,11 +53,11 @@ pub(super) struct Group {
 }
 
 impl Group {
-    pub(super) fn new(settings: &Settings, inspector: Inspector, health: Health) -> Self {
+    pub(super) fn new(settings: &Settings, inspector: Inspector, outages: Outages) -> Self {
         Self {
             partitions: Partitions::default(),
             bookmarks: Bookmarks::default(),
-            outages: Outages::new(settings, health),
+            outages,
             inspector: Arc::new(inspector),
             settings: settings.clone(),
             lacks_bookmarks: AtomicBool::new(false),
@@ -69,6 +69,7 @@ impl Group {
     /// enough, because librdkafka never fetches from a new topic whose leader epoch is lower.
     pub(super) fn needs_new_client(&self) -> bool {
         self.lacks_bookmarks.load(Ordering::Relaxed)
+            || self.outages.needs_new_client()
             || lock(&self.bookmarks)
                 .values()
                 .any(|each| each.state == State::Moved)

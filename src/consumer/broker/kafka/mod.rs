@@ -22,7 +22,7 @@ mod unacknowledged;
 
 use std::{
     fmt,
-    sync::{Arc, Mutex},
+    sync::{Arc, Mutex, atomic::AtomicBool},
     thread,
     time::Duration,
 };
@@ -31,8 +31,8 @@ use rdkafka::{error::KafkaError, producer::FutureProducer};
 use tokio::{runtime::Handle, sync::oneshot};
 
 use self::{
-    group::Group, log_ends::Silent, member::Member, record::Origin, settings::Settings,
-    unacknowledged::Segment,
+    group::Group, log_ends::Silent, member::Member, outages::Outages, record::Origin,
+    settings::Settings, unacknowledged::Segment,
 };
 use super::{
     delivery::RawDelivery,
@@ -94,6 +94,8 @@ pub struct KafkaSource {
     clients: Option<Clients>,
     /// Once the topics were found, "unknown topic" is retried. A restarting broker can report it.
     has_found_topics: bool,
+    /// See `stalls.rs`.
+    has_tried_new_client: Arc<AtomicBool>,
     health: Health,
 }
 
@@ -128,6 +130,7 @@ impl KafkaSource {
             dead_letter_topic: Arc::from(dead_letter_topic.into()),
             clients: None,
             has_found_topics: false,
+            has_tried_new_client: Arc::default(),
             health: Health::default(),
         }
     }
@@ -173,9 +176,11 @@ impl KafkaSource {
             .for_inspector()
             .create_with_context(Silent)
             .map_err(describe_refusal)?;
+        let has_tried_new_client = Arc::clone(&self.has_tried_new_client);
+        let outages = Outages::new(settings, self.health.clone(), has_tried_new_client);
         let client = settings
             .for_member()
-            .create_with_context(Group::new(settings, inspector, self.health.clone()))
+            .create_with_context(Group::new(settings, inspector, outages))
             .map_err(describe_refusal)?;
         Member::join(client, &self.topics)
     }

@@ -2,7 +2,7 @@
 //! without returning an error, so they show only in the progress, its statistics and its commits.
 
 use std::{
-    sync::Mutex,
+    sync::{Arc, Mutex, atomic::AtomicBool},
     time::{Duration, Instant},
 };
 
@@ -62,11 +62,15 @@ struct Retries {
 }
 
 impl Outages {
-    pub(super) fn new(settings: &Settings, health: Health) -> Self {
+    pub(super) fn new(
+        settings: &Settings,
+        health: Health,
+        has_tried_new_client: Arc<AtomicBool>,
+    ) -> Self {
         health.set_joining(true);
         Self {
             health,
-            state: Mutex::new(State::new(settings)),
+            state: Mutex::new(State::new(settings, has_tried_new_client)),
         }
     }
 
@@ -94,6 +98,10 @@ impl Outages {
         if error.is_none() {
             state.uncommitted_for = Duration::ZERO;
         }
+    }
+
+    pub(super) fn needs_new_client(&self) -> bool {
+        lock(&self.state).stalls.needs_new_client
     }
 
     /// Returns the statistics that have arrived since the last call.
@@ -134,7 +142,7 @@ impl Outages {
 }
 
 impl State {
-    fn new(settings: &Settings) -> Self {
+    fn new(settings: &Settings, has_tried_new_client: Arc<AtomicBool>) -> Self {
         Self {
             has_consumer_protocol: settings.has_consumer_protocol(),
             commit_interval: settings.commit_interval(),
@@ -143,7 +151,7 @@ impl State {
             uncommitted_for: Duration::ZERO,
             joining_since: None,
             retries: Retries::default(),
-            stalls: Stalls::new(settings.fetch_wait()),
+            stalls: Stalls::new(settings.fetch_wait(), has_tried_new_client),
         }
     }
 
@@ -257,7 +265,10 @@ mod tests {
     impl Member {
         fn healthy(protocol: &str) -> Self {
             Self {
-                state: State::new(&Settings::new([("group.protocol", protocol)])),
+                state: State::new(
+                    &Settings::new([("group.protocol", protocol)]),
+                    Arc::default(),
+                ),
                 group: ConsumerGroup {
                     state: "up".to_owned(),
                     join_state: "steady".to_owned(),
@@ -333,7 +344,11 @@ mod tests {
     #[test]
     fn a_member_is_starting_until_it_has_joined_and_keeps_working_through_a_rebalance() {
         let health = Health::default();
-        let outages = Outages::new(&Settings::new([("group.id", "billing")]), health.clone());
+        let outages = Outages::new(
+            &Settings::new([("group.id", "billing")]),
+            health.clone(),
+            Arc::default(),
+        );
         health.set_phase(Status::Working);
         assert_eq!(health.status(), Status::Starting);
 

@@ -1,9 +1,16 @@
 //! Decides whether a member makes progress, by comparing its positions with the ends of its
 //! partitions. This shows an outage whatever its cause is, and even while connections stay open.
 
-use std::{collections::BTreeMap, time::Duration};
+use std::{
+    collections::{BTreeMap, HashMap},
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
+    time::Duration,
+};
 
-use rdkafka::error::KafkaError;
+use rdkafka::error::{KafkaError, KafkaResult};
 
 use super::{log_ends::Answer, unacknowledged::Partition};
 
@@ -36,6 +43,9 @@ pub(super) struct Stalls {
     fetch_wait: Duration,
     unanswered_for: Duration,
     partitions: BTreeMap<Partition, Standstill>,
+    /// Whether a new client was tried, and has not helped yet. The clients of a source share this.
+    has_tried_new_client: Arc<AtomicBool>,
+    pub(super) needs_new_client: bool,
 }
 
 struct Standstill {
@@ -44,11 +54,13 @@ struct Standstill {
 }
 
 impl Stalls {
-    pub(super) fn new(fetch_wait: Duration) -> Self {
+    pub(super) fn new(fetch_wait: Duration, has_tried_new_client: Arc<AtomicBool>) -> Self {
         Self {
             fetch_wait,
             unanswered_for: Duration::ZERO,
             partitions: BTreeMap::new(),
+            has_tried_new_client,
+            needs_new_client: false,
         }
     }
 
@@ -78,16 +90,39 @@ impl Stalls {
                 .insert(partition, Standstill { position, duration });
         }
 
+        self.consider_new_client(&ends);
         self.partitions.iter().find_map(|(partition, standstill)| {
             let Standstill { position, duration } = *standstill;
             match ends.get(partition)? {
                 Err(error) if duration >= PATIENCE => Some(no_leader(partition, error)),
-                Ok(end) if duration >= PATIENCE + 2 * self.fetch_wait => {
+                Ok(end) if duration >= self.longest_fetch() => {
                     Some(not_fetched(partition, position, *end))
                 }
                 Ok(_) | Err(_) => None,
             }
         })
+    }
+
+    fn longest_fetch(&self) -> Duration {
+        PATIENCE + 2 * self.fetch_wait
+    }
+
+    /// librdkafka never fetches from a new topic whose leader epoch is lower than one that it has
+    /// seen. At the beginning of a log, a new client can skip nothing, so one is tried once.
+    fn consider_new_client(&mut self, ends: &HashMap<Partition, KafkaResult<i64>>) {
+        let may_have_records = |partition| !matches!(ends.get(partition), Some(Ok(0) | Err(_)));
+        let longest_wait = self
+            .partitions
+            .iter()
+            .filter(|(partition, it)| it.position <= 0 && may_have_records(*partition))
+            .map(|(_, it)| it.duration)
+            .max();
+
+        if longest_wait >= Some(self.longest_fetch()) {
+            self.needs_new_client |= !self.has_tried_new_client.swap(true, Ordering::Relaxed);
+        } else if longest_wait.is_none() && !self.partitions.is_empty() {
+            self.has_tried_new_client.store(false, Ordering::Relaxed);
+        }
     }
 }
 
@@ -119,7 +154,7 @@ fn not_fetched(partition: &Partition, position: i64, end: i64) -> String {
 
 #[cfg(test)]
 mod tests {
-    use rdkafka::error::{KafkaResult, RDKafkaErrorCode as Code};
+    use rdkafka::error::RDKafkaErrorCode as Code;
 
     use super::*;
 
@@ -134,7 +169,7 @@ mod tests {
     impl Member {
         fn at(position: i64, end: i64) -> Self {
             let mut member = Self {
-                stalls: Stalls::new(Duration::from_millis(2_500)),
+                stalls: Stalls::new(Duration::from_millis(2_500), Arc::default()),
                 position,
                 end: Ok(Ok(end)),
                 has_room: true,
@@ -181,6 +216,17 @@ mod tests {
         let advice = ["network", "quota", "Only if", "reset", "processed twice"];
         let places = advice.map(|text| problem.find(text).unwrap());
         assert!(places.is_sorted(), "{problem}");
+    }
+
+    #[test]
+    fn a_new_client_is_tried_only_at_the_beginning_and_again_only_after_it_has_helped() {
+        let mut member = Member::at(25, 35);
+        for (position, expected) in [(25, false), (0, true), (0, false), (35, false), (0, true)] {
+            member.position = position;
+            member.after(16);
+            let needs_new_client = std::mem::take(&mut member.stalls.needs_new_client);
+            assert_eq!(needs_new_client, expected, "{position}");
+        }
     }
 
     #[test]

@@ -71,6 +71,7 @@ async fn a_frozen_broker_is_reported_until_it_answers_again() {
 async fn a_new_topic_with_a_lower_leader_epoch_is_read_or_reported_with_a_remedy() {
     let mut node = Node::single("");
     let (mut recent, mut old) = (start_at(node.port).await, start_at(node.port).await);
+    let rejoining = start_at(node.port).await;
     // A restart raises the leader epoch, which the new topic then does not reach.
     node.stop();
     node.start();
@@ -104,7 +105,21 @@ async fn a_new_topic_with_a_lower_leader_epoch_is_read_or_reported_with_a_remedy
             .unwrap();
         assert_worked_once_in_order(&database, 60).await;
     };
-    tokio::join!(is_read, is_reported);
+    // A member that has lost its partition has no mark to check, but keeps its client.
+    let is_read_after_a_rejoin = async {
+        let database = prepared().await;
+        rejoining.send_stamped(0..25, in_minutes(-1)).await;
+        let member = Child::member(&rejoining, &database);
+        rejoining.committed(0, 25).await;
+        member.signal("STOP");
+        rejoining.create_again().await;
+        rejoining.send_stamped(25..60, in_minutes(0)).await;
+        rejoining.commit(&[(0, 0)]).await;
+        member.signal("CONT");
+        worked(&database, 60).await;
+        member.reports("Working").await;
+    };
+    tokio::join!(is_read, is_reported, is_read_after_a_rejoin);
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -1,6 +1,8 @@
 //! A random history of one partition, whose old records the inbox has always forgotten. Each step
 //! waits for a mark of the whole log, because no check can notice the loss of unmarked records.
 
+use std::time::Instant;
+
 use inboxd::consumer::MessageId;
 use rand::{RngExt, SeedableRng, rngs::StdRng, seq::SliceRandom};
 
@@ -153,18 +155,29 @@ impl Story {
         self.broker.commit(&[(0, offset)]).await;
     }
 
+    async fn is_processed(&self) -> bool {
+        let ids: Vec<usize> = self.log.iter().flat_map(|run| run.ids.clone()).collect();
+        let query = format!("select array{ids:?} <@ array(select id::int from work)");
+        self.database.value(&query).await
+    }
+
     /// Waits until the whole log is processed and marked, or returns the cut that a halt names.
-    async fn settle(&self) -> Option<i64> {
-        let all_ids = self.log.iter().flat_map(|run| run.ids.clone());
-        let ids: Vec<usize> = all_ids.collect();
-        let is_processed = format!("select array{ids:?} <@ array(select id::int from work)");
+    async fn settle(&mut self) -> Option<i64> {
+        let mut sent_at = Instant::now();
         let cut = eventually("all work, or a halt", async || {
             if let Some(cut) = self.members.iter().find_map(halted_at) {
                 return Some(Some(cut));
             }
+            if !self.is_processed().await {
+                return None;
+            }
+            // If a rebalance has come before the check, the new owner has received no record yet.
+            if sent_at.elapsed() > PATIENCE / 4 {
+                self.send(1, false).await;
+                sent_at = Instant::now();
+            }
             let [position, _, read_ms, read, ..] = mark(&self.broker).await?;
-            let is_marked = [position, read] == [self.end(); 2] && read_ms <= self.newest_ms + 1;
-            (is_marked && self.database.value(&is_processed).await).then_some(None)
+            ([position, read] == [self.end(); 2] && read_ms <= self.newest_ms + 1).then_some(None)
         })
         .await;
 
