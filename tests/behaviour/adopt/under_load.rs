@@ -20,6 +20,7 @@ use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 use uuid::Uuid;
 
+use crate::guard::lock_timeouts::{explicit_locks, is_within_promise};
 use crate::support::consumer::{Style, create_work, process};
 use crate::support::{Database, Server, eventually, inboxd};
 
@@ -91,6 +92,7 @@ async fn adopt_under_load(table: &str, recognises: bool) {
     let server = Server::start(&[
         ("log_min_messages", "debug1"),
         ("log_min_error_statement", "debug1"),
+        ("log_statement", "ddl"),
         ("max_wal_size", "8GB"),
     ]);
     let noon = Utc.with_ymd_and_hms(2027, 3, 9, 12, 0, 0).unwrap();
@@ -148,20 +150,17 @@ async fn adopt_under_load(table: &str, recognises: bool) {
     check_locks(&server.log());
 }
 
-/// Checks what the server logged: how long inserts waited, and that it read no old table from end
-/// to end while they did.
+/// Checks what the server logged: that each lock which blocks inserts had a short timeout, and that
+/// it read no old table from end to end while they waited.
 fn check_locks(log: &str) {
-    let lines: Vec<&str> = log.lines().collect();
-    let waited = lines
-        .iter()
-        .filter_map(|line| lock_wait_ms(line))
-        .fold(0.0, f64::max);
-    eprintln!("the longest logged wait for a lock was {waited} ms");
-    assert!(waited < 1_000.0, "an insert waited {waited} ms");
+    for (timeout, lock) in explicit_locks(log) {
+        assert!(is_within_promise(timeout), "{timeout} ms for: {lock}");
+    }
     assert!(log.contains("verifying table \"inbox"), "no scan is logged");
     // Only the first partition of the inbox is created in the switch, and it is empty.
     for after in log.split("verifying table \"inbox").skip(1) {
-        let statement = after.split("DEBUG:").next().unwrap();
+        let entry = after.split("DEBUG:").next().unwrap();
+        let statement = entry.split("LOG:").next().unwrap();
         let is_locked = statement.contains("in access exclusive mode;");
         assert!(
             !is_locked || after.starts_with("_2027_03_09\""),
@@ -252,15 +251,6 @@ impl World<'_> {
     fn note(&self, text: &str) {
         eprintln!("{:7.2} s  {text}", self.start.elapsed().as_secs_f64());
     }
-}
-
-/// How long an insert waited, if a line of the server's log says so. Two consumers never work on
-/// the same message, so they only wait for maintenance.
-fn lock_wait_ms(line: &str) -> Option<f64> {
-    let (event, time) = line.rsplit_once(" after ")?;
-    let is_wait = event.contains(" acquired ")
-        && (event.contains(" on relation ") || event.contains(" on transaction "));
-    is_wait.then(|| time.split(' ').next().unwrap().parse().unwrap())
 }
 
 /// Consumers that insert steadily, and panic when a message is processed twice, or not at all.

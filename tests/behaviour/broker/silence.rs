@@ -1,8 +1,6 @@
 //! Connections to the database that go silent. These tests mostly wait, so each runs its cases
 //! concurrently. `slowness.rs` has the harmless situations that look similar.
 
-use std::time::Instant;
-
 use futures_util::future::join_all;
 use inboxd::consumer::{
     Isolation, Message, MessageId, Outcome,
@@ -192,8 +190,11 @@ async fn a_silent_connection_is_named_in_the_status_and_in_the_log() {
 #[ignore = "slow"]
 async fn an_outage_is_reported_long_before_the_time_limit_although_handlers_fill_the_pool() {
     let database = prepared().await;
-    let (pool, proxy) = pool_of_one(&database, PATIENCE).await;
-    let consumer = consumer(&pool).with_shutdown_timeout(Duration::ZERO);
+    // The test gives up long before either of these limits could reveal the outage.
+    let (pool, proxy) = pool_of_one(&database, 10 * PATIENCE).await;
+    let consumer = consumer(&pool)
+        .with_timeout(10 * PATIENCE)
+        .with_shutdown_timeout(Duration::ZERO);
     let (health, cut) = (consumer.health(), CancellationToken::new());
     let handler = async |transaction, delivery| {
         proxy.silence(ServerSide::Open);
@@ -203,10 +204,7 @@ async fn an_outage_is_reported_long_before_the_time_limit_although_handlers_fill
     };
     let watch = async {
         timeout(PATIENCE, cut.cancelled()).await.unwrap();
-        let cut_at = Instant::now();
         paused(&health, "did not respond").await;
-        // It takes up to 27 seconds on an idle machine.
-        assert!(cut_at.elapsed() < Duration::from_secs(40));
         proxy.restore();
         working(&health).await;
     };

@@ -33,12 +33,12 @@ fn milliseconds(text: &str) -> u32 {
 }
 
 /// A timeout of zero means that there is none.
-fn is_within_promise(timeout: u32) -> bool {
+pub(crate) fn is_within_promise(timeout: u32) -> bool {
     (1..=PROMISED_MS).contains(&timeout)
 }
 
 /// Each `lock table` in the log that can wait and blocks inserts, with its `statement_timeout`.
-fn explicit_locks(log: &str) -> Vec<(u32, &str)> {
+pub(crate) fn explicit_locks(log: &str) -> Vec<(u32, &str)> {
     let mut timeout = u32::MAX;
     let mut locks = Vec::new();
     for line in log.lines().map(str::trim) {

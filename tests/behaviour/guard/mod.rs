@@ -3,7 +3,7 @@
 mod bulk_loads;
 mod duplicates;
 mod filter;
-mod lock_timeouts;
+pub(crate) mod lock_timeouts;
 mod locks;
 mod midnight;
 mod migrations;
