@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Compares the Rust library with a hand-written Go consumer, on a backlog in Kafka.
+"""Compares each interface of the Rust library with a hand-written Go consumer or with plain sqlx.
 
 Prints Markdown, and writes it to --output together with the raw figures. It needs a quiet machine.
 docs/benchmarks.md has method and results. Needs Linux, Python 3.11, cargo, cc and Go, and the
@@ -18,7 +18,7 @@ import time
 import uuid
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from pathlib import Path
 from statistics import median
 
@@ -38,9 +38,6 @@ from server import (
 # The library runs five transactions at once by default, and the Go consumer one for each partition.
 PARTITIONS = 5
 
-# The length of the backlog for each batch size and payload size. A run takes a second or two.
-BACKLOGS = {(1, 35): 4_000, (1, 10_000): 4_000, (100, 35): 60_000, (100, 10_000): 20_000}
-
 # The sequence shows the progress without a scan of the table.
 ORDERS = "create table orders (id bigserial, customer text, cents bigint)"
 PROGRESS = "select coalesce(pg_sequence_last_value('orders_id_seq'), 0)"
@@ -54,19 +51,68 @@ Results = dict[str, dict[str, list[Figures]]]  # the rounds, by setting and by p
 
 @dataclass(frozen=True)
 class Setting:
-    batch_size: int
-    payload_bytes: int
-    has_keys: bool
-    messages: int
+    interface: str
+    messages: int  # so many that a run takes a second or two
+    batch_size: int = 1
+    concurrency: int = PARTITIONS
+    payload_bytes: int = 35
+    has_keys: bool = False
+    is_delayed: bool = False
+
+    @property
+    def uses_kafka(self) -> bool:
+        return self.interface in ("run", "run_batches")
 
     @property
     def topic(self) -> str:
-        return f"orders-{self.batch_size}-{self.payload_bytes}-{self.has_keys:d}"
+        return f"orders-{self.messages}-{self.payload_bytes}-{self.has_keys:d}"
 
     def __str__(self) -> str:
-        batches = "Single" if self.batch_size == 1 else f"Batches of {self.batch_size}"
-        keys = "keys" if self.has_keys else "no keys"
-        return f"{batches}, {self.payload_bytes:,} bytes, {keys}"
+        details = {
+            f"batches of {self.batch_size}": self.batch_size > 1,
+            f"concurrency {self.concurrency}": self.concurrency != PARTITIONS,
+            f"{self.payload_bytes:,} bytes": self.payload_bytes != 35,
+            "keys": self.has_keys,
+            "delayed": self.is_delayed,
+        }
+        return ", ".join([self.interface, *filter(details.get, details)])
+
+
+# Each interface, and the length of its backlog with a delayed connection.
+INTERFACES = [
+    (Setting("process", 6_000), 1_000),
+    (Setting("claim", 6_000), 1_000),
+    (Setting("process_batch", 100_000, batch_size=100), 60_000),
+    (Setting("run", 6_000), 2_000),
+    (Setting("run", 6_000, concurrency=20), 4_000),
+    (Setting("run", 12_000, batch_size=100), 4_000),
+    (Setting("run_batches", 100_000, batch_size=100), 60_000),
+]
+
+SETTINGS = [
+    *(setting for setting, _ in INTERFACES),
+    Setting("run", 6_000, has_keys=True),
+    Setting("run", 4_000, payload_bytes=10_000),
+    Setting("run_batches", 100_000, batch_size=100, has_keys=True),
+    Setting("run_batches", 20_000, batch_size=100, payload_bytes=10_000),
+    *(replace(setting, messages=messages, is_delayed=True) for setting, messages in INTERFACES),
+]
+
+
+@dataclass(frozen=True)
+class Programs:
+    libraries: dict[str, Path]  # builds of the example beside_go
+    go: Path  # the folder with the Go programs
+
+    def contenders(self, setting: Setting) -> dict[str, tuple[Path, Setting]]:
+        """What runs in a setting. The Go consumer batches only if its handler does."""
+        if not setting.uses_kafka:
+            peer = self.libraries["Library"], replace(setting, interface="sqlx")
+        elif setting.interface == "run":
+            peer = self.go / "consumer", replace(setting, batch_size=1)
+        else:
+            peer = self.go / "consumer", setting
+        return {name: (path, setting) for name, path in self.libraries.items()} | {"Peer": peer}
 
 
 def parse() -> argparse.Namespace:
@@ -78,7 +124,7 @@ def parse() -> argparse.Namespace:
     add("--only", default="", help="a regular expression that selects settings by their names")
     add("--library", type=Path, help="a build of the example beside_go, instead of a new one")
     add("--baseline", type=Path, help="another build of that example, which is measured too")
-    add("--go", type=Path, help="a folder with builds of the two Go programs, instead of new ones")
+    add("--go", type=Path, help="a folder with builds of the Go programs, instead of new ones")
     add("--program", type=Path, help="an inboxd to use instead of making a release build")
     add("--postgresql", type=Path, default=BIN_18, help="the folder with PostgreSQL's programs")
     add("--folder", default="/var/tmp", help="the place for the servers' data")
@@ -101,9 +147,7 @@ def build_go(folder: Path) -> Path:
 
 
 def choose_settings(options: argparse.Namespace) -> list[Setting]:
-    settings = [Setting(batch_size, payload_bytes, has_keys, int(messages * options.scale))
-                for (batch_size, payload_bytes), messages in BACKLOGS.items()
-                for has_keys in (False, True)]
+    settings = [replace(it, messages=int(it.messages * options.scale)) for it in SETTINGS]
     return [setting for setting in settings if re.search(options.only, str(setting))]
 
 
@@ -114,7 +158,7 @@ def fill_topics(producer: Path, broker: str, settings: list[Setting]) -> None:
 
     topics = [[f"-topic={setting.topic}", f"-messages={setting.messages}",
                f"-bytes={setting.payload_bytes}", f"-keys={setting.has_keys}"]
-              for setting in settings]
+              for setting in {it.topic: it for it in settings if it.uses_kafka}.values()]
     # The library refuses to start without its dead-letter topic.
     topics.append(["-topic=orders.dead"])
     with ThreadPoolExecutor(len(topics)) as threads:
@@ -127,8 +171,8 @@ def peak_memory_mib(pid: int) -> float:
 
 
 @contextlib.contextmanager
-def running(program: Path, variables: dict[str, str]) -> Iterator[subprocess.Popen[bytes]]:
-    with subprocess.Popen([program], env=os.environ | variables) as process:
+def running(command: list[Path], variables: dict[str, str]) -> Iterator[subprocess.Popen[bytes]]:
+    with subprocess.Popen(command, env=os.environ | variables) as process:
         try:
             yield process
         finally:
@@ -137,10 +181,14 @@ def running(program: Path, variables: dict[str, str]) -> Iterator[subprocess.Pop
 
 def measure(server: Server, sql: Callable[..., str], broker: str, program: Path,
             setting: Setting) -> Figures:
-    """Lets a new consumer group consume the setting's backlog into empty tables."""
+    """Lets a new consumer process the setting's backlog into empty tables."""
     sql("truncate inbox, orders restart identity")
+    socket_folder = server.folder / "delayed" if setting.is_delayed else server.folder
     variables = {
-        "DATABASE_URL": f"postgres://postgres@localhost/postgres?host={server.folder}",
+        "DATABASE_URL": f"postgres://postgres@localhost/postgres?host={socket_folder}",
+        "INTERFACE": setting.interface,
+        "CONCURRENCY": str(setting.concurrency),
+        "MESSAGES": str(setting.messages),
         "KAFKA_BROKERS": broker,
         "TOPIC": setting.topic,
         "GROUP": str(uuid.uuid4()),
@@ -155,7 +203,7 @@ def measure(server: Server, sql: Callable[..., str], broker: str, program: Path,
         wait_until(has_reached, f"{count} orders from {program}", seconds=300, interval=0.01)
 
     server_cpu_before = server.cpu_seconds()
-    with running(program, variables) as consumer:
+    with running([program], variables) as consumer:
         wait_for_orders(1)
         start, done_at_start = time.monotonic(), int(sql(PROGRESS))
         wait_for_orders(setting.messages)
@@ -174,25 +222,40 @@ def measure(server: Server, sql: Callable[..., str], broker: str, program: Path,
     return dict(zip(FIGURES, values, strict=True))
 
 
-def measure_rounds(server: Server, broker: str, programs: dict[str, Path],
-                   settings: list[Setting], rounds: int) -> Results:
+def measure_rounds(server: Server, broker: str, programs: Programs, settings: list[Setting],
+                   rounds: int) -> Results:
     """In each round, the programs follow each other within a setting, in a rotating order."""
-    results: Results = {str(setting): {name: [] for name in programs} for setting in settings}
-    names = list(programs)
+    results: Results = {str(setting): {} for setting in settings}
     with server.session() as sql:
-        # The first consumer would otherwise pay for Kafka's warm-up.
-        measure(server, sql, broker, programs["Go"], settings[-1])
+        # The first consumer would otherwise pay for the servers' warm-up.
+        measure(server, sql, broker, *programs.contenders(settings[-1])["Peer"])
         for number, setting in itertools.product(range(rounds), settings):
             progress(f"round {number + 1}: {setting}")
-            first = number % len(names)
-            for name in names[first:] + names[:first]:
-                figures = measure(server, sql, broker, programs[name], setting)
-                results[str(setting)][name].append(figures)
+            contenders = list(programs.contenders(setting).items())
+            first = number % len(contenders)
+            for name, contender in contenders[first:] + contenders[:first]:
+                figures = measure(server, sql, broker, *contender)
+                results[str(setting)].setdefault(name, []).append(figures)
+    return results
+
+
+def measure_all(server: Server, broker: str, programs: Programs, settings: list[Setting],
+                rounds: int) -> Results:
+    """Without a delay and without waits for the disk, the consumers' own costs weigh most."""
+    results: Results = {}
+    socket = ".s.PGSQL.5432"
+    (server.folder / "delayed").mkdir()
+    sockets = [server.folder / "delayed" / socket, server.folder / socket]
+    with running([programs.go / "delay", *sockets], {}):
+        for is_delayed, group in itertools.groupby(settings, lambda it: it.is_delayed):
+            server.stop(signal.SIGINT)
+            server.start(fsync="on" if is_delayed else "off", autovacuum="off")
+            results |= measure_rounds(server, broker, programs, list(group), rounds)
     return results
 
 
 def render(results: Results, names: list[str]) -> str:
-    """A table of each program's medians, and one of its ratios to Go in the same round."""
+    """A table of each program's medians, and one of its ratios to the peer in the same round."""
     def column(setting: str, name: str, figure: str) -> list[float]:
         return [figures[figure] for figures in results[setting][name]]
 
@@ -201,15 +264,15 @@ def render(results: Results, names: list[str]) -> str:
         return f"{value:,.0f}" if value >= 100 else f"{value:.1f}"
 
     def ratio_cell(setting: str, name: str, figure: str) -> str:
-        return ratios(column(setting, name, figure), column(setting, "Go", figure))
+        return ratios(column(setting, name, figure), column(setting, "Peer", figure))
 
     def table(title: str, name: str, cell: Callable[[str, str, str], str]) -> str:
         rows = [[setting, *(cell(setting, name, figure) for figure in FIGURES)]
                 for setting in results]
         return markdown(title, FIGURES, rows)
 
-    tables = [table(f"{name} relative to Go", name, ratio_cell) for name in names if name != "Go"]
-    tables += [table(f"{name}, medians", name, median_cell) for name in names]
+    tables = [table(f"{name} relative to its peer", name, ratio_cell) for name in names]
+    tables += [table(f"{name}, medians", name, median_cell) for name in [*names, "Peer"]]
     return "\n".join(tables)
 
 
@@ -223,20 +286,19 @@ def main() -> None:
     Server.programs = options.postgresql.resolve()
     use_program(options.program)
     go = (options.go or build_go(options.output)).resolve()
-    programs = {"Library": (options.library or build_library()).resolve(), "Go": go / "consumer"}
+    libraries = {"Library": (options.library or build_library()).resolve()}
     if options.baseline:
-        programs = {"Baseline": options.baseline.resolve()} | programs
+        libraries["Baseline"] = options.baseline.resolve()
 
     with (private_server(options.folder) as server,
           private_broker(server.folder / "kafka", PARTITIONS) as broker):
-        # Without waits for the disk, the consumers' own costs weigh most.
-        server.start(fsync="off", autovacuum="off")
+        server.start()
         server.inboxd("init")
         server.sql(ORDERS)
         fill_topics(go / "producer", broker, settings)
-        results = measure_rounds(server, broker, programs, settings, options.rounds)
+        results = measure_all(server, broker, Programs(libraries, go), settings, options.rounds)
 
-    text = render(results, list(programs))
+    text = render(results, list(libraries))
     (options.output / "beside_go.json").write_text(json.dumps(results))
     (options.output / "beside_go.md").write_text(text)
     print(text)
