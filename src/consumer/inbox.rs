@@ -18,12 +18,18 @@ use std::{
 use chrono::TimeDelta;
 
 #[cfg(feature = "broker")]
-pub(super) use self::for_broker::{NameColumn, ServerLimits};
+pub(super) use self::for_broker::NameColumn;
 use self::{
     replay::ReplayLookup,
     table::{Table, Target},
 };
-use super::{batch::SplitWarnings, kind::ErrorKind, metrics::Metrics, time_limit};
+use super::{
+    batch::SplitWarnings,
+    kind::ErrorKind,
+    metrics::Metrics,
+    server_limits::{LimitsOfPools, ServerLimits},
+    time_limit,
+};
 use crate::name::{InvalidTable, QualifiedName};
 
 const DEFAULT_ID_COLUMN: &str = "message_id";
@@ -79,6 +85,7 @@ pub struct Inbox {
     /// Warnings are limited for each kind of error, so that a frequent kind does not hide others.
     split_warnings: Arc<Mutex<HashMap<ErrorKind, SplitWarnings>>>,
     replay_lookup: Option<Arc<ReplayLookup>>,
+    limits_of_pools: Arc<LimitsOfPools>,
 }
 
 impl Inbox {
@@ -118,6 +125,7 @@ impl Inbox {
             cached_table: Arc::default(),
             split_warnings: Arc::default(),
             replay_lookup: None,
+            limits_of_pools: Arc::default(),
         })
     }
 
@@ -153,7 +161,8 @@ impl Inbox {
     /// The server enforces the limit too, which releases the locks of a connection that has gone
     /// silent. Each transaction sets `statement_timeout` to the limit plus 1 second, and
     /// `idle_in_transaction_session_timeout` to the limit plus 15 seconds. If either setting
-    /// already has a lower value other than 0, it is left unchanged.
+    /// already has a lower value other than 0, it is left unchanged. The inbox reads both settings
+    /// once for each pool.
     ///
     /// The limit does not apply to [`Inbox::claim`], which runs in your own transaction.
     #[must_use]
@@ -221,19 +230,19 @@ impl Inbox {
         self
     }
 
-    /// The statements that start a transaction which is not part of a series. A lock wait ends well
-    /// before the time limit, or it would look like the fault of a slow message.
-    pub(super) fn single_transaction_sql(&self) -> String {
-        self.isolation_and_lock_sql(self.timeout / 2) + &time_limit::server_limits_sql(self.timeout)
-    }
-
-    fn isolation_and_lock_sql(&self, longest_lock_wait: Duration) -> String {
+    /// The statements that apply the inbox's settings to a transaction. They take no snapshot, so
+    /// they can run before its message has arrived.
+    pub(super) fn settings_sql(&self, limits: ServerLimits) -> String {
         let isolation = match self.isolation {
             None => "",
             Some(Isolation::RepeatableRead) => "set transaction isolation level repeatable read;",
             Some(Isolation::Serializable) => "set transaction isolation level serializable;",
         };
-        let lock_timeout = self.lock_timeout.min(longest_lock_wait);
-        isolation.to_owned() + &time_limit::setting_sql("lock_timeout", lock_timeout)
+        let lock_timeout = self
+            .lock_timeout
+            .min(limits.longest_lock_wait(self.timeout));
+        isolation.to_owned()
+            + &time_limit::setting_sql("lock_timeout", lock_timeout)
+            + &limits.sql(self.timeout)
     }
 }

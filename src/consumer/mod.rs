@@ -32,6 +32,7 @@ mod metrics;
 mod outcome;
 mod pool;
 mod retry_rules;
+mod server_limits;
 mod sqlstate;
 mod time_limit;
 mod transaction;

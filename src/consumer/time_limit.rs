@@ -83,37 +83,16 @@ pub(super) fn for_abandoned_transaction(limit: Duration) -> Duration {
     for_silent_database(limit).saturating_add(IDLE_MARGIN)
 }
 
-/// The statements that make the server enforce this time limit in the current transaction. They
-/// take the transaction's snapshot.
-pub(super) fn server_limits_sql(limit: Duration) -> String {
-    lower_setting_sql(STATEMENT_SETTING, for_abandoned_statement(limit))
-        + &lower_setting_sql(IDLE_SETTING, for_abandoned_transaction(limit))
-}
-
 /// The statement that limits a transaction which only waits for its rollback.
 pub(super) fn empty_transaction_sql() -> String {
-    lower_setting_sql(IDLE_SETTING, for_abandoned_transaction(Duration::ZERO))
+    setting_sql(IDLE_SETTING, for_abandoned_transaction(Duration::ZERO))
 }
 
 /// Sets one of the server's timeouts for the current transaction.
 pub(super) fn setting_sql(name: &str, timeout: Duration) -> String {
-    format!("set local {name} = {};", to_milliseconds(timeout))
-}
-
-/// Like [`setting_sql`], but keeps a lower value other than 0, which turns a timeout off.
-fn lower_setting_sql(name: &str, timeout: Duration) -> String {
-    let milliseconds = to_milliseconds(timeout);
-    format!(
-        "select pg_catalog.set_config('{name}', '{milliseconds}', true) \
-         where pg_catalog.current_setting('{name}')::interval \
-         not between '1 ms' and '{milliseconds} ms';"
-    )
-}
-
-/// A timeout as the server stores it.
-pub(super) fn to_milliseconds(timeout: Duration) -> u128 {
     // A value of 0 would disable the timeout, and PostgreSQL accepts none above `i32::MAX`.
-    timeout.as_millis().clamp(1, i32::MAX as u128)
+    let milliseconds = timeout.as_millis().clamp(1, i32::MAX as u128);
+    format!("set local {name} = {milliseconds};")
 }
 
 /// Waits for the database. After `limit` it fails with `Unavailable`, which counts as an outage.

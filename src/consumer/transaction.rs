@@ -27,6 +27,7 @@ use super::{
     kind::ErrorKind,
     pool::PooledConnection,
     retry_rules::Blame,
+    server_limits::ServerLimits,
     time_limit::{self, ANSWER_TIMEOUT, DEFAULT_LIMIT, TimeLimit},
 };
 
@@ -56,7 +57,7 @@ impl HandlerTransaction {
         F: Future<Output = Result<T, E>>,
         E: Into<BoxError>,
     {
-        let settings = time_limit::server_limits_sql(DEFAULT_LIMIT);
+        let settings = ServerLimits::read(pool).await?.sql(DEFAULT_LIMIT);
         let mut lease = Lease::begin(pool, &settings).await?;
         let limit = TimeLimit::start(DEFAULT_LIMIT);
         let work = async {
@@ -97,9 +98,7 @@ impl Lease {
     }
 
     async fn acquire_and_begin(pool: &PgPool, settings: &str) -> Result<Self, Error> {
-        let mut connection = PooledConnection::acquire(pool)
-            .await
-            .map_err(|error| Error::from_stage(Stage::Begin, error).explain_pool_timeout())?;
+        let mut connection = PooledConnection::acquire(pool).await?;
         let statement = AssertSqlSafe(format!("begin; {settings} {}", mark::SET)).into_sql_str();
         PgTransactionManager::begin(&mut connection, Some(statement))
             .await
@@ -137,10 +136,12 @@ impl Lease {
             nesting::add_spare_level(&mut connection).await?;
             // The savepoint goes at once. In a subtransaction, the `xmin` of the handler's rows
             // would differ from the id of their transaction.
-            let sql = format!("{}; show transaction_isolation", nesting::RELEASE_SAVEPOINT);
+            let mut sql = nesting::RELEASE_SAVEPOINT.to_owned();
+            if self.later_settings.is_some() {
+                sql += "; show transaction_isolation";
+            }
             for row in connection.fetch_all(AssertSqlSafe(sql)).await? {
-                let is_read_committed = row.try_get::<&str, _>(0)? == "read committed";
-                self.marks_in_advance = is_read_committed && self.later_settings.is_some();
+                self.marks_in_advance = row.try_get::<&str, _>(0)? == "read committed";
             }
             Ok(())
         };

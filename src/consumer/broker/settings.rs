@@ -9,7 +9,7 @@ use super::{
     delivery::Delivery, receiving::id_source::IdSource, retrying::retry_limits::RetryPolicy,
     source::Demand,
 };
-use crate::consumer::{BoxError, Error, Inbox, inbox::ServerLimits, transaction::Lease};
+use crate::consumer::{BoxError, Error, Inbox, server_limits::ServerLimits, transaction::Lease};
 
 // The methods of `Consumer` document these defaults.
 const MAX_DEFAULT_CONCURRENCY: usize = 10;
@@ -82,6 +82,6 @@ impl Settings {
 
     /// Begins a series of transactions with these settings.
     pub(crate) async fn begin_transaction(&self) -> Result<Lease, Error> {
-        Lease::begin_series(&self.pool, self.inbox.settings_sql(&self.server_limits)).await
+        Lease::begin_series(&self.pool, self.inbox.settings_sql(self.server_limits)).await
     }
 }

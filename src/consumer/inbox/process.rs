@@ -273,7 +273,8 @@ impl Inbox {
         F: Future<Output = Result<T, E>>,
         E: Into<BoxError>,
     {
-        let mut lease = Lease::begin(pool, &self.single_transaction_sql()).await?;
+        let limits = self.limits_of_pools.get_or_read(pool).await?;
+        let mut lease = Lease::begin(pool, &self.settings_sql(limits)).await?;
         let limit = TimeLimit::start(self.timeout);
         let handle = |connection: SharedConnection, new: Vec<usize>| async move {
             if new.is_empty() {

@@ -55,6 +55,31 @@ async fn the_wait_for_a_connection_does_not_count_towards_the_limit() {
 }
 
 #[tokio::test]
+async fn one_inbox_keeps_the_lower_limit_of_each_of_its_pools() {
+    let database = database().await;
+    let inbox = create_tables(&database).await;
+    let pools = [("0", "61s"), ("7s", "7s")].map(|(of_server, expected)| {
+        let options = database
+            .options
+            .clone()
+            .options([("statement_timeout", of_server)]);
+        (PgPool::connect_lazy_with(options), expected)
+    });
+
+    for (id, (pool, expected)) in pools.iter().cycle().take(4).enumerate() {
+        let message = message(&id.to_string());
+        let outcome = inbox.process(pool, &message, async |mut transaction| {
+            let show = sqlx::query_scalar::<_, String>("show statement_timeout");
+            show.fetch_one(&mut *transaction).await
+        });
+        assert_eq!(
+            outcome.await.unwrap(),
+            Outcome::Processed(expected.to_string())
+        );
+    }
+}
+
+#[tokio::test]
 async fn a_lock_wait_ends_before_the_limit_so_that_the_message_is_not_blamed() {
     let database = database().await;
     let inbox = create_tables(&database).await;

@@ -9,7 +9,6 @@ use tokio::time::sleep;
 use super::{
     full_pool,
     names::{self, Protection},
-    server_limits,
 };
 use crate::consumer::{
     Error, ErrorKind,
@@ -19,6 +18,7 @@ use crate::consumer::{
         timeouts::DEFAULT_BACKOFF,
     },
     retry_rules::Blame,
+    server_limits::ServerLimits,
     time_limit::{self, ANSWER_TIMEOUT},
     transaction::Lease,
 };
@@ -73,11 +73,11 @@ pub(crate) async fn watch_database(settings: &Settings, health: &Health) -> Erro
 /// Makes one attempt to check the inbox and register the consumer's name. It also completes
 /// `settings` with the name column and the server's time limits.
 async fn check_at_start(settings: &mut Settings) -> Result<(), Error> {
-    let mut lease = Lease::begin(&settings.pool, &settings.inbox.single_transaction_sql()).await?;
+    settings.server_limits = ServerLimits::read(&settings.pool).await?;
+    let sql = settings.inbox.settings_sql(settings.server_limits);
+    let mut lease = Lease::begin(&settings.pool, &sql).await?;
     let check = async {
         let mut transaction = lease.transaction()?;
-        let timeout = settings.inbox.timeout;
-        settings.server_limits = server_limits::choose(timeout, &mut transaction).await?;
         resolve_columns(settings, &mut transaction).await?;
         let protection = names::register(settings, &mut transaction).await?;
         drop(transaction);

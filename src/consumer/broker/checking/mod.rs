@@ -3,4 +3,3 @@
 pub(super) mod check;
 pub(super) mod full_pool;
 pub(super) mod names;
-mod server_limits;

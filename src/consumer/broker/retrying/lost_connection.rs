@@ -78,9 +78,7 @@ fn is_unexplained_loss(error: &Error) -> bool {
 }
 
 async fn read_session_limit(pool: &PgPool) -> Result<Option<Duration>, Error> {
-    let mut connection = PooledConnection::acquire(pool)
-        .await
-        .map_err(Error::from_own_statement)?;
+    let mut connection = PooledConnection::acquire(pool).await?;
     // A simple query prepares nothing, so it works through a pooler without a transaction.
     let row = sqlx::raw_sql(SESSION_LIMIT_QUERY)
         .fetch_one(&mut *connection)

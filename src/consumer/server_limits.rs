@@ -1,0 +1,99 @@
+//! The time limits that the server enforces in the library's transactions. They follow from the
+//! client's own limit, and from the settings of the pool's sessions.
+
+use std::{
+    sync::{Arc, Mutex, Weak},
+    time::Duration,
+};
+
+use sqlx::{AssertSqlSafe, Executor, PgConnection, PgPool, Row, postgres::PgConnectOptions};
+
+use super::{
+    classify::Stage,
+    error::Error,
+    lock,
+    pool::PooledConnection,
+    time_limit::{self, ANSWER_TIMEOUT, IDLE_SETTING, STATEMENT_SETTING},
+};
+
+/// The limits that a pool's sessions have anyway. `None` means that a limit is turned off.
+#[derive(Debug, Clone, Copy, Default)]
+pub(super) struct ServerLimits {
+    statement: Option<Duration>,
+    idle_in_transaction: Option<Duration>,
+}
+
+impl ServerLimits {
+    pub(super) async fn read(pool: &PgPool) -> Result<Self, Error> {
+        let mut connection = PooledConnection::acquire(pool).await?;
+        let read = async {
+            let limits = Self::query(&mut connection).await;
+            limits.map_err(|error| Error::from_stage(Stage::Begin, error))
+        };
+        let result = time_limit::await_database(ANSWER_TIMEOUT, read).await;
+        if result.is_err() {
+            connection.close_on_drop();
+        }
+        result
+    }
+
+    async fn query(connection: &mut PgConnection) -> sqlx::Result<Self> {
+        let [statement, idle] = [STATEMENT_SETTING, IDLE_SETTING].map(|name| {
+            let limit = format!("pg_catalog.current_setting('{name}')::interval");
+            format!("(extract(epoch from {limit}) * 1000)::int")
+        });
+        // A simple query prepares nothing, so it works through a pooler without a transaction.
+        let query = AssertSqlSafe(format!("select {statement}, {idle}"));
+        let row = connection.fetch_one(query).await?;
+
+        let limit = |milliseconds: i32| {
+            (milliseconds > 0).then(|| Duration::from_millis(milliseconds.unsigned_abs().into()))
+        };
+        Ok(Self {
+            statement: limit(row.try_get(0)?),
+            idle_in_transaction: limit(row.try_get(1)?),
+        })
+    }
+
+    /// Half of the other time limits. Otherwise one of those could end a lock wait first, which
+    /// would look like the fault of a slow message.
+    pub(super) fn longest_lock_wait(self, limit: Duration) -> Duration {
+        limit.min(self.statement.unwrap_or(limit)) / 2
+    }
+
+    /// The statements that make the server end a statement or a transaction that the client has
+    /// abandoned at `limit`, which releases its locks. A lower limit of the session stays.
+    pub(super) fn sql(self, limit: Duration) -> String {
+        let statement = time_limit::for_abandoned_statement(limit);
+        let idle = time_limit::for_abandoned_transaction(limit);
+        [
+            (STATEMENT_SETTING, statement, self.statement),
+            (IDLE_SETTING, idle, self.idle_in_transaction),
+        ]
+        .into_iter()
+        .filter(|(_, ours, of_session)| of_session.is_none_or(|theirs| *ours <= theirs))
+        .map(|(name, ours, _)| time_limit::setting_sql(name, ours))
+        .collect()
+    }
+}
+
+/// The limits of each pool that an inbox has used. Comparing them on the server, in every
+/// transaction, would slow it down considerably.
+#[derive(Debug, Default)]
+pub(super) struct LimitsOfPools(Mutex<Vec<(Weak<PgConnectOptions>, ServerLimits)>>);
+
+impl LimitsOfPools {
+    pub(super) async fn get_or_read(&self, pool: &PgPool) -> Result<ServerLimits, Error> {
+        // The clones of a pool share its options, and no other pool does.
+        let identity = Arc::downgrade(&pool.connect_options());
+        if let Some((_, limits)) = lock(&self.0).iter().find(|it| it.0.ptr_eq(&identity)) {
+            return Ok(*limits);
+        }
+
+        let limits = ServerLimits::read(pool).await?;
+        let mut known = lock(&self.0);
+        known.retain(|(other, _)| other.strong_count() > 0 && !other.ptr_eq(&identity));
+        known.push((identity, limits));
+        Ok(limits)
+    }
+}
