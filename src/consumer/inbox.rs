@@ -16,6 +16,7 @@ use std::{
 };
 
 use chrono::TimeDelta;
+use sqlx::PgPool;
 
 #[cfg(feature = "broker")]
 pub(super) use self::for_broker::NameColumn;
@@ -25,10 +26,12 @@ use self::{
 };
 use super::{
     batch::SplitWarnings,
+    error::Error,
     kind::ErrorKind,
     metrics::Metrics,
     server_limits::{LimitsOfPools, ServerLimits},
     time_limit,
+    transaction::Lease,
 };
 use crate::name::{InvalidTable, QualifiedName};
 
@@ -230,9 +233,17 @@ impl Inbox {
         self
     }
 
+    /// Begins a transaction with the inbox's settings.
+    pub(super) async fn begin(&self, pool: &PgPool) -> Result<Lease, Error> {
+        Lease::begin(pool, &self.limits_of_pools, |limits| {
+            self.settings_sql(limits)
+        })
+        .await
+    }
+
     /// The statements that apply the inbox's settings to a transaction. They take no snapshot, so
     /// they can run before its message has arrived.
-    pub(super) fn settings_sql(&self, limits: ServerLimits) -> String {
+    fn settings_sql(&self, limits: ServerLimits) -> String {
         let isolation = match self.isolation {
             None => "",
             Some(Isolation::RepeatableRead) => "set transaction isolation level repeatable read;",

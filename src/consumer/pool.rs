@@ -9,8 +9,6 @@ use std::{
 use sqlx::{PgConnection, PgPool, Postgres, pool::PoolConnection};
 use tokio::{runtime::Handle, time::timeout};
 
-use super::{classify::Stage, error::Error};
-
 /// A connection that does not answer the pool's ping in this time is closed.
 const PING_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -23,13 +21,12 @@ pub(super) struct PooledConnection {
 
 impl PooledConnection {
     /// Waits for a connection, for at most the pool's `acquire_timeout`.
-    pub(super) async fn acquire(pool: &PgPool) -> Result<Self, Error> {
+    pub(super) async fn acquire(pool: &PgPool) -> sqlx::Result<Self> {
         let limit = pool.options().get_acquire_timeout();
         // The box keeps this large future out of the future of every transaction.
         let connection = timeout(limit, Box::pin(skip_silent_connections(pool)))
             .await
-            .unwrap_or(Err(sqlx::Error::PoolTimedOut))
-            .map_err(|error| Error::from_stage(Stage::Begin, error).explain_pool_timeout())?;
+            .unwrap_or(Err(sqlx::Error::PoolTimedOut))?;
         Ok(Self {
             connection,
             is_reusable: true,

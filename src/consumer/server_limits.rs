@@ -9,35 +9,19 @@ use std::{
 use sqlx::{AssertSqlSafe, Executor, PgConnection, PgPool, Row, postgres::PgConnectOptions};
 
 use super::{
-    classify::Stage,
-    error::Error,
     lock,
-    pool::PooledConnection,
-    time_limit::{self, ANSWER_TIMEOUT, IDLE_SETTING, STATEMENT_SETTING},
+    time_limit::{self, IDLE_SETTING, STATEMENT_SETTING},
 };
 
 /// The limits that a pool's sessions have anyway. `None` means that a limit is turned off.
-#[derive(Debug, Clone, Copy, Default)]
+#[derive(Debug, Clone, Copy)]
 pub(super) struct ServerLimits {
     statement: Option<Duration>,
     idle_in_transaction: Option<Duration>,
 }
 
 impl ServerLimits {
-    pub(super) async fn read(pool: &PgPool) -> Result<Self, Error> {
-        let mut connection = PooledConnection::acquire(pool).await?;
-        let read = async {
-            let limits = Self::query(&mut connection).await;
-            limits.map_err(|error| Error::from_stage(Stage::Begin, error))
-        };
-        let result = time_limit::await_database(ANSWER_TIMEOUT, read).await;
-        if result.is_err() {
-            connection.close_on_drop();
-        }
-        result
-    }
-
-    async fn query(connection: &mut PgConnection) -> sqlx::Result<Self> {
+    async fn read(connection: &mut PgConnection) -> sqlx::Result<Self> {
         let [statement, idle] = [STATEMENT_SETTING, IDLE_SETTING].map(|name| {
             let limit = format!("pg_catalog.current_setting('{name}')::interval");
             format!("(extract(epoch from {limit}) * 1000)::int")
@@ -83,14 +67,19 @@ impl ServerLimits {
 pub(super) struct LimitsOfPools(Mutex<Vec<(Weak<PgConnectOptions>, ServerLimits)>>);
 
 impl LimitsOfPools {
-    pub(super) async fn get_or_read(&self, pool: &PgPool) -> Result<ServerLimits, Error> {
+    /// `connection` must belong to `pool`, and have no open transaction.
+    pub(super) async fn get_or_read(
+        &self,
+        pool: &PgPool,
+        connection: &mut PgConnection,
+    ) -> sqlx::Result<ServerLimits> {
         // The clones of a pool share its options, and no other pool does.
         let identity = Arc::downgrade(&pool.connect_options());
         if let Some((_, limits)) = lock(&self.0).iter().find(|it| it.0.ptr_eq(&identity)) {
             return Ok(*limits);
         }
 
-        let limits = ServerLimits::read(pool).await?;
+        let limits = ServerLimits::read(connection).await?;
         let mut known = lock(&self.0);
         known.retain(|(other, _)| other.strong_count() > 0 && !other.ptr_eq(&identity));
         known.push((identity, limits));

@@ -27,7 +27,7 @@ use super::{
     kind::ErrorKind,
     pool::PooledConnection,
     retry_rules::Blame,
-    server_limits::ServerLimits,
+    server_limits::{LimitsOfPools, ServerLimits},
     time_limit::{self, ANSWER_TIMEOUT, DEFAULT_LIMIT, TimeLimit},
 };
 
@@ -57,8 +57,8 @@ impl HandlerTransaction {
         F: Future<Output = Result<T, E>>,
         E: Into<BoxError>,
     {
-        let settings = ServerLimits::read(pool).await?.sql(DEFAULT_LIMIT);
-        let mut lease = Lease::begin(pool, &settings).await?;
+        let settings = |limits: ServerLimits| limits.sql(DEFAULT_LIMIT);
+        let mut lease = Lease::begin(pool, &LimitsOfPools::default(), settings).await?;
         let limit = TimeLimit::start(DEFAULT_LIMIT);
         let work = async {
             lease.prepare_for_handlers().await?;
@@ -76,8 +76,10 @@ impl HandlerTransaction {
 /// the next transaction, so a busy consumer needs no round trip for BEGIN or for the pool.
 pub(super) struct Lease {
     connection: SharedConnection,
-    /// The statements that start each later transaction. `None` if only the first one is used.
-    later_settings: Option<String>,
+    /// The statements that start each transaction.
+    settings: String,
+    /// Whether the transactions after the first one are used.
+    is_series: bool,
     is_marked: bool,
     /// Whether a commit may mark the next transaction. The mark takes a snapshot, and under any
     /// level but READ COMMITTED the next message would have to use that.
@@ -91,21 +93,34 @@ pub(super) struct Lease {
 impl Lease {
     /// Takes a connection from the pool for one transaction, which starts with `settings`. The time
     /// limit is the pool's own for a connection, plus [`ANSWER_TIMEOUT`] for the BEGIN.
-    pub(super) async fn begin(pool: &PgPool, settings: &str) -> Result<Self, Error> {
+    pub(super) async fn begin(
+        pool: &PgPool,
+        known: &LimitsOfPools,
+        settings: impl FnOnce(ServerLimits) -> String,
+    ) -> Result<Self, Error> {
         let acquire_timeout = pool.options().get_acquire_timeout();
         let limit = acquire_timeout.saturating_add(ANSWER_TIMEOUT);
-        time_limit::await_database(limit, Self::acquire_and_begin(pool, settings)).await
+        time_limit::await_database(limit, Self::acquire_and_begin(pool, known, settings)).await
     }
 
-    async fn acquire_and_begin(pool: &PgPool, settings: &str) -> Result<Self, Error> {
-        let mut connection = PooledConnection::acquire(pool).await?;
+    async fn acquire_and_begin(
+        pool: &PgPool,
+        known: &LimitsOfPools,
+        settings: impl FnOnce(ServerLimits) -> String,
+    ) -> Result<Self, Error> {
+        let mut connection = PooledConnection::acquire(pool)
+            .await
+            .map_err(|error| Error::from_stage(Stage::Begin, error).explain_pool_timeout())?;
+        let limits = known.get_or_read(pool, &mut connection).await;
+        let settings = settings(limits.map_err(|error| Error::from_stage(Stage::Begin, error))?);
         let statement = AssertSqlSafe(format!("begin; {settings} {}", mark::SET)).into_sql_str();
         PgTransactionManager::begin(&mut connection, Some(statement))
             .await
             .map_err(|error| Error::from_stage(Stage::Begin, error))?;
         Ok(Self {
             connection: SharedConnection(Arc::new(Mutex::new(connection))),
-            later_settings: None,
+            settings,
+            is_series: false,
             is_marked: true,
             marks_in_advance: false,
             is_in_use: false,
@@ -113,12 +128,11 @@ impl Lease {
         })
     }
 
-    /// Like [`Lease::begin`], but each commit starts another transaction with the same settings.
+    /// Makes each commit start another transaction with the same settings.
     #[cfg(feature = "broker")]
-    pub(super) async fn begin_series(pool: &PgPool, settings: String) -> Result<Self, Error> {
-        let mut lease = Self::begin(pool, &settings).await?;
-        lease.later_settings = Some(settings);
-        Ok(lease)
+    pub(super) fn into_series(mut self) -> Self {
+        self.is_series = true;
+        self
     }
 
     /// Gives the transaction its mark and its spare level of [`nesting`], unless it has them.
@@ -137,7 +151,7 @@ impl Lease {
             // The savepoint goes at once. In a subtransaction, the `xmin` of the handler's rows
             // would differ from the id of their transaction.
             let mut sql = nesting::RELEASE_SAVEPOINT.to_owned();
-            if self.later_settings.is_some() {
+            if self.is_series {
                 sql += "; show transaction_isolation";
             }
             for row in connection.fetch_all(AssertSqlSafe(sql)).await? {
@@ -169,9 +183,10 @@ impl Lease {
         } else {
             "select"
         };
-        let next = match &self.later_settings {
-            Some(settings) => settings,
-            None => &await_rollback_sql(),
+        let next = if self.is_series {
+            &self.settings
+        } else {
+            &await_rollback_sql()
         };
         let next_mark = if self.marks_in_advance { mark::SET } else { "" };
         let statement = format!("{check}; {COMMIT}; {next} {next_mark}");
@@ -220,7 +235,7 @@ impl Drop for Lease {
         if !self.is_in_use
             && let Ok(mut connection) = self.connection.0.try_lock()
         {
-            if self.later_settings.is_some() && nesting::has_spare_level(&connection) {
+            if self.is_series && nesting::has_spare_level(&connection) {
                 nesting::send_savepoint(&mut connection);
             }
             nesting::queue_rollback(&mut connection);

@@ -9,7 +9,7 @@ use super::{
     delivery::Delivery, receiving::id_source::IdSource, retrying::retry_limits::RetryPolicy,
     source::Demand,
 };
-use crate::consumer::{BoxError, Error, Inbox, server_limits::ServerLimits, transaction::Lease};
+use crate::consumer::{BoxError, Error, Inbox, transaction::Lease};
 
 // The methods of `Consumer` document these defaults.
 const MAX_DEFAULT_CONCURRENCY: usize = 10;
@@ -36,8 +36,6 @@ pub(crate) struct Settings {
     pub(crate) is_name_in_key: bool,
     pub(crate) is_only_consumer: bool,
     pub(crate) inbox: Inbox,
-    /// The server's time limits for each transaction, as the check at the start has chosen them.
-    pub(in crate::consumer) server_limits: ServerLimits,
     pub(crate) pool: PgPool,
     pub(crate) id_source: IdSource,
     pub(crate) find_key: Option<Box<FindKey>>,
@@ -62,7 +60,6 @@ impl Settings {
             is_name_in_key: false,
             is_only_consumer: false,
             inbox,
-            server_limits: ServerLimits::default(),
             pool,
             id_source,
             find_key: None,
@@ -82,6 +79,6 @@ impl Settings {
 
     /// Begins a series of transactions with these settings.
     pub(crate) async fn begin_transaction(&self) -> Result<Lease, Error> {
-        Lease::begin_series(&self.pool, self.inbox.settings_sql(self.server_limits)).await
+        Ok(self.inbox.begin(&self.pool).await?.into_series())
     }
 }

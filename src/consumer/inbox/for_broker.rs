@@ -1,5 +1,5 @@
 //! What a broker's consumer may ask of an [`Inbox`], in addition to [`Inbox::transact`],
-//! [`Inbox::report_split`] and [`Inbox::settings_sql`].
+//! [`Inbox::report_split`] and [`Inbox::begin`].
 
 use std::collections::BTreeSet;
 

@@ -273,8 +273,7 @@ impl Inbox {
         F: Future<Output = Result<T, E>>,
         E: Into<BoxError>,
     {
-        let limits = self.limits_of_pools.get_or_read(pool).await?;
-        let mut lease = Lease::begin(pool, &self.settings_sql(limits)).await?;
+        let mut lease = self.begin(pool).await?;
         let limit = TimeLimit::start(self.timeout);
         let handle = |connection: SharedConnection, new: Vec<usize>| async move {
             if new.is_empty() {

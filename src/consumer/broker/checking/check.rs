@@ -18,9 +18,7 @@ use crate::consumer::{
         timeouts::DEFAULT_BACKOFF,
     },
     retry_rules::Blame,
-    server_limits::ServerLimits,
     time_limit::{self, ANSWER_TIMEOUT},
-    transaction::Lease,
 };
 
 /// How often a running consumer checks the database.
@@ -71,11 +69,9 @@ pub(crate) async fn watch_database(settings: &Settings, health: &Health) -> Erro
 }
 
 /// Makes one attempt to check the inbox and register the consumer's name. It also completes
-/// `settings` with the name column and the server's time limits.
+/// `settings` with the name column.
 async fn check_at_start(settings: &mut Settings) -> Result<(), Error> {
-    settings.server_limits = ServerLimits::read(&settings.pool).await?;
-    let sql = settings.inbox.settings_sql(settings.server_limits);
-    let mut lease = Lease::begin(&settings.pool, &sql).await?;
+    let mut lease = settings.inbox.begin(&settings.pool).await?;
     let check = async {
         let mut transaction = lease.transaction()?;
         resolve_columns(settings, &mut transaction).await?;

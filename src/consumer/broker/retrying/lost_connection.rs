@@ -78,7 +78,9 @@ fn is_unexplained_loss(error: &Error) -> bool {
 }
 
 async fn read_session_limit(pool: &PgPool) -> Result<Option<Duration>, Error> {
-    let mut connection = PooledConnection::acquire(pool).await?;
+    let mut connection = PooledConnection::acquire(pool)
+        .await
+        .map_err(Error::from_own_statement)?;
     // A simple query prepares nothing, so it works through a pooler without a transaction.
     let row = sqlx::raw_sql(SESSION_LIMIT_QUERY)
         .fetch_one(&mut *connection)
