@@ -11,7 +11,7 @@ use super::{
     worth::Worth,
 };
 use crate::service::{
-    error::Result,
+    error::{Error, Result},
     inbox::{Identifier, Inbox, Parent, PartitionBy},
     postgres::{
         Session, catalog,
@@ -104,6 +104,9 @@ pub(super) async fn check_ids(session: &mut Session, inbox: &Inbox) -> Result<Op
     }
 }
 
+const OTHER_CONDITION: &str = "A table inherits the condition of an inbox that has had its name. \
+    Add --keep-while with another condition, or with an empty value to do without one.";
+
 /// Fails if the server rejects the condition `keep_while`, or if a consumer role does not exist.
 pub(super) async fn require_usable_policy(session: &mut Session, inbox: &Inbox) -> Result<()> {
     let policy = inbox.policy();
@@ -112,7 +115,10 @@ pub(super) async fn require_usable_policy(session: &mut Session, inbox: &Inbox) 
         session
             .execute_as(&inbox.parent.owner, vec![validate])
             .await
-            .map_err(|error| error.context("keep_while"))?;
+            .map_err(|error| Error {
+                hint: error.hint.clone().or(Some(OTHER_CONDITION.into())),
+                ..error.context("keep_while")
+            })?;
     }
     catalog::require_roles(session, &policy.consumer_roles).await
 }

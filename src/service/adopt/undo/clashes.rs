@@ -60,8 +60,8 @@ pub(super) async fn check_unique_keys(
         let remedy = match names.find(is_serial) {
             // These are different messages, and a deleted one would be processed again.
             Some(id) => format!(
-                "Give all but one of these rows a new id, with `update {} set {id} = default \
-                 where CONDITION`",
+                "Make sure that the sequence is beyond all stored ids. Then give all but one of \
+                 these rows a new id, with `update {} set {id} = default where CONDITION`",
                 inbox.name()
             ),
             None => "Delete or change all but one of these rows".into(),
