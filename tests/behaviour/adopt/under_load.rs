@@ -153,7 +153,9 @@ async fn adopt_under_load(table: &str, recognises: bool) {
 /// Checks what the server logged: that each lock which blocks inserts had a short timeout, and that
 /// it read no old table from end to end while they waited.
 fn check_locks(log: &str) {
-    for (timeout, lock) in explicit_locks(log) {
+    let locks = explicit_locks(log);
+    assert!(!locks.is_empty(), "no lock is logged");
+    for (timeout, lock) in locks {
         assert!(is_within_promise(timeout), "{timeout} ms for: {lock}");
     }
     assert!(log.contains("verifying table \"inbox"), "no scan is logged");
