@@ -119,7 +119,13 @@ impl Stalls {
             .max();
 
         if longest_wait >= Some(self.longest_fetch()) {
-            self.needs_new_client |= !self.has_tried_new_client.swap(true, Ordering::Relaxed);
+            if !self.has_tried_new_client.swap(true, Ordering::Relaxed) {
+                tracing::warn!(
+                    "nothing arrives from the beginning of a Kafka partition, as can happen after \
+                     a topic was created again, so the consumer replaces its client"
+                );
+                self.needs_new_client = true;
+            }
         } else if longest_wait.is_none() && !self.partitions.is_empty() {
             self.has_tried_new_client.store(false, Ordering::Relaxed);
         }
