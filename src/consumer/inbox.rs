@@ -146,7 +146,8 @@ impl Inbox {
     /// The library sets this value as the `lock_timeout` of each transaction that it begins for
     /// this inbox, as in [`Inbox::process`]. The limit therefore also applies to the handler's
     /// statements. It does not apply to [`Inbox::claim`], which runs in your own transaction.
-    /// It is at most half of the transaction's [time limit](Inbox::with_timeout).
+    /// It is at most half of the transaction's [time limit](Inbox::with_timeout), and of the
+    /// server's `statement_timeout`.
     #[must_use]
     pub fn with_lock_timeout(mut self, timeout: Duration) -> Self {
         self.lock_timeout = timeout;
@@ -165,7 +166,7 @@ impl Inbox {
     /// silent. Each transaction sets `statement_timeout` to the limit plus 1 second, and
     /// `idle_in_transaction_session_timeout` to the limit plus 15 seconds. If either setting
     /// already has a lower value other than 0, it is left unchanged. The inbox reads both settings
-    /// once for each pool.
+    /// at most once a minute for each pool.
     ///
     /// The limit does not apply to [`Inbox::claim`], which runs in your own transaction.
     #[must_use]

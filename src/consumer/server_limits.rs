@@ -7,11 +7,15 @@ use std::{
 };
 
 use sqlx::{AssertSqlSafe, Executor, PgConnection, PgPool, Row, postgres::PgConnectOptions};
+use tokio::time::Instant;
 
 use super::{
     lock,
     time_limit::{self, IDLE_SETTING, STATEMENT_SETTING},
 };
+
+/// A role's settings can change, and so can the server after a failover.
+const READING_LIFETIME: Duration = Duration::from_secs(60);
 
 /// The limits that a pool's sessions have anyway. `None` means that a limit is turned off.
 #[derive(Debug, Clone, Copy)]
@@ -61,10 +65,18 @@ impl ServerLimits {
     }
 }
 
-/// The limits of each pool that an inbox has used. Comparing them on the server, in every
-/// transaction, would slow it down considerably.
+/// The limits of each pool that an inbox has recently used. Comparing them on the server, in every
+/// transaction, would slow it down.
 #[derive(Debug, Default)]
-pub(super) struct LimitsOfPools(Mutex<Vec<(Weak<PgConnectOptions>, ServerLimits)>>);
+pub(super) struct LimitsOfPools(Mutex<Vec<Reading>>);
+
+#[derive(Debug)]
+struct Reading {
+    /// The clones of a pool share its options, and no other pool does.
+    pool: Weak<PgConnectOptions>,
+    limits: ServerLimits,
+    expires_at: Instant,
+}
 
 impl LimitsOfPools {
     /// `connection` must belong to `pool`, and have no open transaction.
@@ -73,16 +85,20 @@ impl LimitsOfPools {
         pool: &PgPool,
         connection: &mut PgConnection,
     ) -> sqlx::Result<ServerLimits> {
-        // The clones of a pool share its options, and no other pool does.
-        let identity = Arc::downgrade(&pool.connect_options());
-        if let Some((_, limits)) = lock(&self.0).iter().find(|it| it.0.ptr_eq(&identity)) {
-            return Ok(*limits);
+        let (pool, now) = (Arc::downgrade(&pool.connect_options()), Instant::now());
+        let is_current = |it: &&Reading| it.pool.ptr_eq(&pool) && now < it.expires_at;
+        if let Some(reading) = lock(&self.0).iter().find(is_current) {
+            return Ok(reading.limits);
         }
 
         let limits = ServerLimits::read(connection).await?;
-        let mut known = lock(&self.0);
-        known.retain(|(other, _)| other.strong_count() > 0 && !other.ptr_eq(&identity));
-        known.push((identity, limits));
+        let mut readings = lock(&self.0);
+        readings.retain(|it| now < it.expires_at);
+        readings.push(Reading {
+            pool,
+            limits,
+            expires_at: now + READING_LIFETIME,
+        });
         Ok(limits)
     }
 }

@@ -83,7 +83,8 @@ pub(super) fn for_abandoned_transaction(limit: Duration) -> Duration {
     for_silent_database(limit).saturating_add(IDLE_MARGIN)
 }
 
-/// The statement that limits a transaction which only waits for its rollback.
+/// The statement that limits a transaction which only waits for its rollback. It holds no lock, so
+/// a lower limit of the session need not stay.
 pub(super) fn empty_transaction_sql() -> String {
     setting_sql(IDLE_SETTING, for_abandoned_transaction(Duration::ZERO))
 }

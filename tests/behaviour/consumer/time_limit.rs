@@ -54,6 +54,19 @@ async fn the_wait_for_a_connection_does_not_count_towards_the_limit() {
     assert_eq!(result.unwrap(), Outcome::Processed(()));
 }
 
+/// The setting that the handler of a new message has.
+async fn statement_timeout(inbox: &Inbox, pool: &PgPool, id: &str) -> String {
+    let message = message(id);
+    let outcome = inbox.process(pool, &message, async |mut transaction| {
+        let show = sqlx::query_scalar("show statement_timeout");
+        show.fetch_one(&mut *transaction).await
+    });
+    match outcome.await.unwrap() {
+        Outcome::Processed(setting) => setting,
+        Outcome::Duplicate => panic!("{id} is a duplicate"),
+    }
+}
+
 #[tokio::test]
 async fn one_inbox_keeps_the_lower_limit_of_each_of_its_pools() {
     let database = database().await;
@@ -67,15 +80,30 @@ async fn one_inbox_keeps_the_lower_limit_of_each_of_its_pools() {
     });
 
     for (id, (pool, expected)) in pools.iter().cycle().take(4).enumerate() {
-        let message = message(&id.to_string());
-        let outcome = inbox.process(pool, &message, async |mut transaction| {
-            let show = sqlx::query_scalar::<_, String>("show statement_timeout");
-            show.fetch_one(&mut *transaction).await
-        });
         assert_eq!(
-            outcome.await.unwrap(),
-            Outcome::Processed(expected.to_string())
+            statement_timeout(&inbox, pool, &id.to_string()).await,
+            *expected
         );
+    }
+}
+
+#[tokio::test]
+async fn the_limit_is_set_again_a_minute_after_a_lower_one_of_the_server_has_gone() {
+    let database = database().await;
+    let (inbox, pool) = (create_tables(&database).await, pool(&database, 1).await);
+    for (of_server, expected) in [("7s", "7s"), ("0", "61s")] {
+        let set = sqlx::query("select set_config('statement_timeout', $1, false)");
+        set.bind(of_server).execute(&pool).await.unwrap();
+        assert_eq!(statement_timeout(&inbox, &pool, of_server).await, expected);
+
+        // The connection must be back in the pool, because its return has a time limit too.
+        eventually("an idle connection", async || {
+            (pool.num_idle() == 1).then_some(())
+        })
+        .await;
+        tokio::time::pause();
+        tokio::time::advance(Duration::from_secs(60)).await;
+        tokio::time::resume();
     }
 }
 
