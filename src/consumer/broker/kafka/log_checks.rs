@@ -103,8 +103,41 @@ type Offsets = HashMap<Partition, i64>;
 /// The bookmarks of some partitions, as they were when the check began.
 type Snapshot = HashMap<Partition, Bookmark>;
 
+/// What one series of questions has shown.
+struct Findings {
+    before: Snapshot,
+    ends: HashMap<Partition, KafkaResult<i64>>,
+    now_ms: i64,
+    new_marks: HashMap<Partition, Mark>,
+    doubtful_logs: HashMap<Partition, Log>,
+}
+
 impl Check<'_> {
     fn partitions(&self, partitions: &[Partition]) -> Answer {
+        let mut found = self.inspect(partitions)?;
+        // If the log was replaced between two questions, the first answers describe the old one.
+        if !found.doubtful_logs.is_empty() {
+            found = self.inspect(partitions)?;
+        }
+
+        let mut bookmarks = lock(self.bookmarks);
+        for (partition, old) in &found.before {
+            // Another check, a rebalance or librdkafka may have been faster.
+            let is_unchanged = |new: &&mut Bookmark| (new.state, new.mark) == (old.state, old.mark);
+            let Some(bookmark) = bookmarks.get_mut(partition).filter(is_unchanged) else {
+                continue;
+            };
+            let mark = found.new_marks.get(partition).copied();
+            if let Some(log) = found.doubtful_logs.get(partition) {
+                self.relocate(partition, bookmark, *log, mark, found.now_ms);
+            } else if let Some(Ok(end)) = found.ends.get(partition) {
+                self.confirm(bookmark, old.position, *end, mark);
+            }
+        }
+        Ok(found.ends)
+    }
+
+    fn inspect(&self, partitions: &[Partition]) -> KafkaResult<Findings> {
         let bookmarks = lock(self.bookmarks);
         let copy = |partition: &Partition| Some((partition.clone(), *bookmarks.get(partition)?));
         let mut before: Snapshot = partitions.iter().filter_map(copy).collect();
@@ -122,23 +155,15 @@ impl Check<'_> {
 
         // The order matters. New marks count only if the old ones still hold afterwards.
         let now_ms = clock::now().timestamp_millis();
-        let marks = self.new_marks(&before, &ends, now_ms)?;
+        let new_marks = self.new_marks(&before, &ends, now_ms)?;
         let doubtful_logs = self.doubtful_logs(&before, &ends, now_ms)?;
-
-        let mut bookmarks = lock(self.bookmarks);
-        for (partition, old) in &before {
-            // Another check, a rebalance or librdkafka may have been faster.
-            let is_unchanged = |new: &&mut Bookmark| (new.state, new.mark) == (old.state, old.mark);
-            let Some(bookmark) = bookmarks.get_mut(partition).filter(is_unchanged) else {
-                continue;
-            };
-            let mark = marks.get(partition).copied();
-            match doubtful_logs.get(partition) {
-                Some(log) => self.relocate(partition, bookmark, *log, mark, now_ms),
-                None => self.confirm(bookmark, old.position, ends[partition], mark),
-            }
-        }
-        Ok(answer)
+        Ok(Findings {
+            before,
+            ends: answer,
+            now_ms,
+            new_marks,
+            doubtful_logs,
+        })
     }
 
     /// Makes a mark of each log whose answers can be trusted.
