@@ -159,8 +159,11 @@ impl Group {
     fn overrule_reset(&self, warning: &str) {
         let warning = format!(" {warning}");
         for (Partition { topic, number }, bookmark) in lock(&self.bookmarks).iter_mut() {
-            if warning.contains(&format!(" {topic} [{number}]: ")) {
-                bookmark.suspend(bookmark.position.unwrap_or(0));
+            // Without a position, librdkafka only repeats its search for the first one.
+            if let Some(position) = bookmark.position
+                && warning.contains(&format!(" {topic} [{number}]: "))
+            {
+                bookmark.suspend(position);
             }
         }
     }
