@@ -379,9 +379,10 @@ facts as (
     array(
       select facts from unique_indexes where oid = parent.oid and is_enforced order by indexrelid
     ) as unique_indexes,
-    -- The columns that have a sequence, and with which an index begins wherever rows are stored.
+    -- The columns that have a sequence, and are in an index.
     array(
-      select json_build_array(id.attname, used.oid::regclass)
+      select json_build_object(
+        'column', id.attname, 'name', used.oid::regclass, 'needs_scan', indexes.needs_scan)
       from (
         select adnum, refobjid from pg_attrdef
         join pg_depend on classid = 'pg_attrdef'::regclass and objid = pg_attrdef.oid
@@ -392,21 +393,24 @@ facts as (
           and classid = refclassid and deptype = 'i' and refobjsubid > 0
       ) as used (number, oid)
       join pg_attribute as id on attrelid = parent.oid and attnum = number
-      where (
+      cross join lateral (
         with recursive tree (oid) as (
           select parent.oid
           union all
           select inhrelid from tree join pg_inherits on inhparent = tree.oid
         )
-        select bool_and((select relkind = 'p' from pg_class where oid = tree.oid) or exists (
-          select from pg_index
-          join pg_attribute on attrelid = indrelid and attnum = indkey[0]
-          where indrelid = tree.oid and attname = id.attname and indisvalid and indpred is null
-            and (select relam from pg_class where oid = indexrelid) = 403  -- a B-tree
-          offset 0
-        ))
-        from tree
-      )
+        select bool_or(is_first is not null) as is_indexed,
+          bool_or(is_first is not true
+            and (select relkind <> 'p' from pg_class where oid = tree.oid)) as needs_scan
+        from tree, lateral (
+          select bool_or(attnum = indkey[0] and indpred is null
+            and (select relam from pg_class where oid = indexrelid) = 403)  -- a B-tree
+          from pg_index
+          join pg_attribute on attrelid = indrelid and attnum = any (indkey)
+          where indrelid = tree.oid and attname = id.attname and indisvalid
+        ) as of_table (is_first)
+      ) as indexes
+      where indexes.is_indexed
       order by id.attnum
     ) as indexed_sequences,
     -- Detect a distributed table by Citus's trigger. A query on Citus's own catalog would fail

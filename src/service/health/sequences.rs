@@ -38,7 +38,7 @@ impl Sequences {
         let mut unchecked = Vec::new();
         for inbox in inboxes {
             let table = &inbox.parent;
-            if table.indexed_sequences.is_empty() {
+            if table.indexed_sequences.iter().all(|it| it.needs_scan) {
                 continue;
             }
             let mut search = earlier.remove(&table.oid).unwrap_or_default();

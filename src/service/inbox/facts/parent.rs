@@ -45,8 +45,7 @@ pub(crate) struct Parent {
     /// The sequences of the table's columns whose next value is out of range, so inserts fail.
     #[serde(skip)]
     pub(crate) exhausted_sequences: Vec<QualifiedName>,
-    /// The columns that have a sequence, and an index in each partition, with that sequence.
-    pub(crate) indexed_sequences: Vec<(Identifier, QualifiedName)>,
+    pub(crate) indexed_sequences: Vec<IndexedSequence>,
     #[serde(skip)]
     pub(crate) roles: Vec<RoleFacts>,
     pub(crate) tablespace: Option<Identifier>,
@@ -392,6 +391,15 @@ pub(crate) enum Citus {
     /// Citus keeps the table's rows in shards: it is distributed, or a foreign key connects it to a
     /// reference table.
     Distributed,
+}
+
+/// The sequence of a column that is in an index.
+#[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
+pub(crate) struct IndexedSequence {
+    pub(crate) name: QualifiedName,
+    pub(crate) column: Identifier,
+    /// Whether a partition lacks an ordinary index that begins with the column.
+    pub(crate) needs_scan: bool,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Deserialize)]

@@ -16,6 +16,9 @@ use crate::service::{
 /// Only this many of a sequence's next values count, so that a stray huge id is no problem.
 const VALUES_AHEAD: i64 = 1_000;
 
+/// A table that cannot be scanned in this time is not checked, so that it can still be adopted.
+const SCAN_LIMIT: Duration = Duration::from_secs(10);
+
 /// How long the search may take.
 #[derive(Clone, Copy)]
 pub(crate) enum Patience {
@@ -24,20 +27,24 @@ pub(crate) enum Patience {
 }
 
 /// Checks each indexed serial column outside the message key. A table without one costs no query.
+/// Only a command checks a column that needs a scan, as in the key `(tenant, id)`.
 pub(crate) async fn lagging_sequences(
     session: &mut Session,
     table: &Parent,
     key: &Key,
     patience: Patience,
 ) -> Result<Vec<LaggingSequence>> {
-    let (lock_timeout, limit) = match patience {
-        Patience::OfHealthCheck => (Duration::from_millis(20), Duration::from_secs(2)),
-        Patience::OfCommand => (LOCK_TIMEOUT, STATEMENT_TIMEOUT),
-    };
     let role = Role::owner_or_login(&table.owner);
 
     let mut found = Vec::new();
-    for (column, sequence) in &table.indexed_sequences {
+    for sequence in &table.indexed_sequences {
+        let (lock_timeout, limit) = match (patience, sequence.needs_scan) {
+            (Patience::OfHealthCheck, false) => (Duration::from_millis(20), Duration::from_secs(2)),
+            (Patience::OfHealthCheck, true) => continue,
+            (Patience::OfCommand, false) => (LOCK_TIMEOUT, STATEMENT_TIMEOUT),
+            (Patience::OfCommand, true) => (LOCK_TIMEOUT, SCAN_LIMIT),
+        };
+        let column = &sequence.column;
         let Some(largest_id) = table.column(column).and_then(Column::largest_serial_id) else {
             continue;
         };
@@ -51,12 +58,19 @@ pub(crate) async fn lagging_sequences(
             table = table.name,
             column,
             column_name = column.0,
-            sequence = sequence.quoted(),
+            sequence = sequence.name.quoted(),
             largest_id,
             values = VALUES_AHEAD,
         );
-        let lagging: Option<LaggingSequence> = session.fetch_json(&role, query, limit).await?;
-        found.extend(lagging);
+        let result: Result<Option<LaggingSequence>> = session.fetch_json(&role, query, limit).await;
+        match result {
+            Err(error) if error.is_cancelled() && sequence.needs_scan => tracing::warn!(
+                "{} is too large to check whether the sequence {} is beyond its stored ids",
+                table.name,
+                sequence.name
+            ),
+            result => found.extend(result?),
+        }
     }
     Ok(found)
 }

@@ -38,6 +38,15 @@ async fn follow(scenario: &Scenario, text: &str, word: &str) {
     scenario.app.execute(statement.expect(text)).await;
 }
 
+/// Runs the `setval` with which a dry run refuses the table.
+async fn follow_refusal(scenario: &Scenario, dry_run: &[&str]) {
+    let arguments = [dry_run, &["--json"]].concat();
+    let plan = scenario.inboxd(&arguments).run().await.json();
+    assert_eq!(plan["answer"], "refused", "{plan}");
+    let remedy = plan["findings"][0]["remedy"].as_str().unwrap();
+    follow(scenario, remedy, "setval").await;
+}
+
 async fn assert_lookup_by_id_uses_indexes(scenario: &Scenario) {
     let explain = "set enable_seqscan = off; explain select * from inbox where id = 1";
     let plan = scenario.app.psql(explain).await.unwrap();
@@ -67,16 +76,41 @@ async fn after_an_import_no_message_is_skipped_and_the_status_fails_until_the_re
 
 #[tokio::test]
 #[ignore = "slow"]
+async fn an_adoption_and_an_undo_check_a_sequence_with_which_no_ordinary_index_begins() {
+    let scenario = Scenario::empty().await;
+    let adopt = [&ADOPT[..], &["--key=event_id", "--ahead=2"]].concat();
+    let dry_run = ["adopt", "--inbox=inbox", "--key=event_id", "--dry-run"];
+    for key in ["(id) where tenant > 0", "(tenant, id)"] {
+        let table = format!(
+            "drop table if exists inbox;
+             create table inbox (id bigserial, tenant int default 1, event_id text not null unique);
+             create unique index on inbox {key}"
+        );
+        scenario.app.execute(&table).await;
+        deliver_new(&scenario, 1).await;
+        scenario.app.execute(IMPORT).await;
+        follow_refusal(&scenario, &dry_run).await;
+        assert_eq!(deliver_new(&scenario, 20).await, 20, "{key}");
+    }
+
+    scenario.ok(&adopt).await;
+    scenario.skip_days(2);
+    scenario.run().await;
+    scenario.app.execute(IMPORT).await;
+    let undo = [&UNDO[..], &["--accept-moves"]].concat();
+    follow_refusal(&scenario, &[&undo[..], &["--dry-run"]].concat()).await;
+    scenario.ok(&undo).await;
+    assert_eq!(deliver_new(&scenario, 20).await, 20);
+}
+
+#[tokio::test]
+#[ignore = "slow"]
 async fn an_adoption_in_place_refuses_a_sequence_that_is_behind_too() {
     let scenario = adopted(EVENTS).await;
     scenario.ok(&["unmanage", "--inbox=inbox"]).await;
     scenario.app.execute(IMPORT).await;
 
-    let dry_run = ["adopt", "--inbox=inbox", "--dry-run", "--json"];
-    let plan = scenario.inboxd(&dry_run).run().await.json();
-    assert_eq!(plan["answer"], "refused", "{plan}");
-    let remedy = plan["findings"][0]["remedy"].as_str().unwrap();
-    follow(&scenario, remedy, "setval").await;
+    follow_refusal(&scenario, &["adopt", "--inbox=inbox", "--dry-run"]).await;
     scenario.ok(&ADOPT).await;
 }
 
