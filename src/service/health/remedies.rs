@@ -308,7 +308,7 @@ pub(super) fn describe(
             "Inserts fail, because the next value does not fit the sequence or its column.",
             Remedy(format!(
                 "Change the type of the sequence {} and of its column to bigint. If the sequence \
-                 has a `maxvalue` or `minvalue` of its own, widen that too.",
+                 has a maximum or minimum of its own, widen that too.",
                 format::list(names)
             )),
         ),
