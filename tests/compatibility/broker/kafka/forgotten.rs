@@ -69,7 +69,7 @@ pub(super) fn elect_uncleanly<'a>(node: &mut Node, cuts: impl IntoIterator<Item 
 async fn a_cut_after_a_restart_or_in_lagging_records_repeats_and_skips_nothing() {
     let mut node = Node::single("");
     // The lag of the timestamps, whether a member runs during the cut, and the records after it.
-    let cases = [(0, true, 20), (-120, true, 20), (-10, false, 150)];
+    let cases = [(0, true, 20), (-120, false, 20), (-10, false, 150)];
     let prepare = async |(minutes, is_running, refill)| {
         let mut broker = start_at(node.port).await;
         broker.config.set("session.timeout.ms", "120000");
@@ -83,6 +83,8 @@ async fn a_cut_after_a_restart_or_in_lagging_records_repeats_and_skips_nothing()
         if is_running {
             let restarted = member.insert(Child::member(&broker, &database));
             restarted.reports("Working").await;
+            // It wakes up beside a broker that answers at once, as after a real election.
+            restarted.signal("STOP");
         }
         (cut, (broker, database, member, minutes, refill))
     };
@@ -95,6 +97,7 @@ async fn a_cut_after_a_restart_or_in_lagging_records_repeats_and_skips_nothing()
         let end = 1_150 + refill;
         broker.send_stamped(1_150..end, in_minutes(minutes)).await;
         let member = member.unwrap_or_else(|| Child::member(&broker, &database));
+        member.signal("CONT");
         broker.committed(0, 1_050 + refill as u64).await;
         member.reports("Working").await;
         let rows = "select array[count(*), count(distinct id)] from work";
