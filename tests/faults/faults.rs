@@ -150,6 +150,8 @@ async fn inject(world: &mut World, fault: Fault, past: Option<&String>) -> Optio
             if partitions.contains_key(&tomorrow) && world.held.as_ref() != Some(&tomorrow) {
                 let drop = format!("drop table {tomorrow}");
                 world.remove_by_hand(&tomorrow, &drop).await;
+                let day = world.now + TimeDelta::days(1);
+                world.dropped_days.push(day.date_naive());
             }
         }
         Fault::DetachedPartition => {

@@ -56,6 +56,8 @@ pub(crate) struct World {
     pub(crate) held: Option<String>,
     /// Whether a burst of messages was loaded. There is at most one, because it slows the checks.
     pub(crate) had_burst: bool,
+    /// The days whose partition a person has dropped in advance, unless it was back before them.
+    pub(crate) dropped_days: Vec<NaiveDate>,
     pub(crate) history: Arc<Mutex<Vec<String>>>,
     start: Instant,
     retention_days: i64,
@@ -121,6 +123,7 @@ impl World {
             was_far_ahead: false,
             held: None,
             had_burst: false,
+            dropped_days: Vec::new(),
             history: Arc::default(),
             start: Instant::now(),
             retention_days: USUAL_RETENTION_DAYS,
@@ -170,6 +173,7 @@ impl World {
         assert_eq!(self.retention_days, USUAL_RETENTION_DAYS);
         for day_number in days + 1..=days + 12 {
             self.begin_day(day_number);
+            self.acknowledge_dropped_days().await;
             for time in [TimeDelta::minutes(90), TimeDelta::hours(13)] {
                 self.set_clocks(self.midnight() + time);
                 self.run().await.success();
@@ -181,7 +185,22 @@ impl World {
     fn begin_day(&mut self, day_number: i64) {
         self.now = self.midnight() + TimeDelta::days(1);
         self.messages.lock().unwrap().today = day_number;
-        self.note(format!("day {day_number}, {}", self.now.date_naive()));
+        let today = self.now.date_naive();
+        self.note(format!("day {day_number}, {today}"));
+        if self.partitions.contains_key(&self.partition_name(0)) {
+            self.dropped_days.retain(|day| *day != today);
+        }
+    }
+
+    /// If a pause keeps a dropped partition missing until its day, no run can know that it was
+    /// empty. The status then reports a loss, which a person acknowledges.
+    async fn acknowledge_dropped_days(&mut self) {
+        for day in std::mem::take(&mut self.dropped_days) {
+            self.set_clocks(self.now);
+            // This fails if the day has expired, which also ends the report.
+            let output = self.command(&["acknowledge", &day.to_string()]).await;
+            self.note(format!("  acknowledge {day}: {:?}", output.code));
+        }
     }
 
     pub(crate) fn midnight(&self) -> DateTime<Utc> {
