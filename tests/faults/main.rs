@@ -48,9 +48,11 @@ fn main() -> ExitCode {
         let world = runtime.block_on(World::create(seed));
         let history = world.history.clone();
         let limit = Duration::from_secs(120 + 20 * arguments.days.unsigned_abs());
-        let life =
-            async { tokio::time::timeout(limit, tokio::spawn(world.live(arguments.days))).await };
-        if !matches!(runtime.block_on(life), Ok(Ok(()))) {
+        let life = runtime.spawn(async move {
+            let life = tokio::time::timeout(limit, world.live(arguments.days));
+            life.await.expect("the seed has exceeded its time limit");
+        });
+        if runtime.block_on(life).is_err() {
             println!(
                 "seed {seed} failed:\n{}",
                 history.lock().unwrap().join("\n")

@@ -18,7 +18,7 @@ use crate::consumers::{Allowed, consume};
 use crate::faults::{self, Standing};
 use crate::messages::Messages;
 use crate::support::consumer::create_work;
-use crate::support::inbox::partitions;
+use crate::support::inbox::{blockers, partitions};
 use crate::support::{Clock, Database, Output, Program, Proxy, Server, inboxd};
 
 /// Parts of the statements whose answer may be swallowed.
@@ -104,6 +104,8 @@ impl World {
             ))
         };
         let mut background: Vec<_> = (0..CONSUMERS).map(start).collect();
+        // `watch` ignores the errors of this query, so it must be seen to work.
+        blockers(&admin).await.unwrap();
         background.push(tokio::spawn(invariants::watch(
             admin.clone(),
             messages.clone(),
@@ -285,10 +287,7 @@ impl World {
     /// Runs maintenance. Afterwards inserts must work.
     pub(crate) async fn run(&mut self) -> Output {
         let output = self.program(&["run"]).run().await;
-        assert!(
-            output.code.is_some() && !output.stderr.contains("panicked"),
-            "{output:?}"
-        );
+        assert!(output.code.is_some(), "{output:?}");
         if output.code != Some(0) {
             self.note(format!(
                 "  a run failed: {}{}",
@@ -350,7 +349,10 @@ impl World {
         if another {
             self.run().await;
         }
-        let _ = run.await;
+        match run.await {
+            Ok(output) => assert!(output.code.is_some(), "{output:?}"),
+            Err(error) => assert!(error.is_cancelled(), "the disturbed run has failed a check"),
+        }
         self.run().await;
     }
 

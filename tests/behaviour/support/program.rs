@@ -134,11 +134,13 @@ impl Program {
         let output = output
             .unwrap_or_else(|_| panic!("{:?} has not ended", self.command))
             .unwrap();
-        Output {
+        let output = Output {
             code: output.status.code(),
             stdout: String::from_utf8(output.stdout).unwrap(),
             stderr: String::from_utf8(output.stderr).unwrap(),
-        }
+        };
+        assert!(!output.stderr.contains("panicked at"), "{output:?}");
+        output
     }
 
     /// Starts the program as a service whose HTTP listener has a free port.

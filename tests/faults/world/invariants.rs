@@ -2,7 +2,6 @@
 
 use super::*;
 use crate::support::filter::check_filter;
-use crate::support::inbox::blockers;
 
 const REMOVAL_DELAY: TimeDelta = TimeDelta::hours(24);
 
@@ -43,10 +42,10 @@ impl World {
             );
         }
         self.partitions = partitions;
+        // Only a failed check ends such a task early.
         let failed = self.background.iter().position(JoinHandle::is_finished);
         if let Some(task) = failed {
             self.background.swap_remove(task).await.unwrap();
-            panic!("a consumer has ended");
         }
     }
 
