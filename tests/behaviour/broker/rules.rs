@@ -33,23 +33,22 @@ async fn nothing_is_acknowledged_while_the_database_is_away_and_the_consumer_can
     let database = prepare(server.database().await).await;
     let options = PgPoolOptions::new().acquire_timeout(Duration::from_millis(500));
     let pool = options.connect_lazy_with(database.options.clone());
-    let first = consumer(&pool).with_attempts(1).with_prefetch(2);
+    let first = consumer(&pool)
+        .with_attempts(1)
+        .with_prefetch(2)
+        .with_shutdown_timeout(2 * PATIENCE);
     let (source, health) = (MemorySource::new(numbered(0..3, 1)), first.health());
     let once = std::sync::Once::new();
-    let mut stopped = None;
     let away = async {
         eventually("the handler", async || once.is_completed().then_some(())).await;
         paused(&health, "pool timed out").await;
         paused(&health, "whether the server accepts new connections").await;
-        stopped = Some(Instant::now());
     };
     let run = first.run(source.clone(), away, async |transaction, delivery| {
         once.call_once(|| server.stop());
         work(transaction, delivery).await
     });
     timeout(PATIENCE, run).await.unwrap().unwrap();
-    let shutdown_timeout = Duration::from_secs(20);
-    assert!(stopped.unwrap().elapsed() < shutdown_timeout);
     assert_eq!(source.acknowledged(), 0);
 
     let second = consumer(&pool).with_attempts(1);
