@@ -6,6 +6,7 @@ mod example;
 mod handlers;
 mod health;
 mod indexes;
+mod leases;
 mod names;
 mod pause;
 mod rules;

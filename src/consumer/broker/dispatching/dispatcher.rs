@@ -30,6 +30,8 @@ use crate::consumer::{
 };
 
 /// A busy consumer returns its connection to the pool after this long, so others are not starved.
+/// That costs four round trips. It does so even if the pool has idle connections, because a lease
+/// also occupies a session of a pooler such as PgBouncer, whose queue cannot be seen from here.
 const LEASE_TIME: Duration = Duration::from_millis(100);
 
 /// How often the health is updated, and messages that the broker has taken back are dropped.
