@@ -4,18 +4,22 @@
 main_paths=(
     # Partitions, their removal, and the guard
     operations::first_start::{a_first_look,the_quickstart,the_inbox_is_created_once_the_database}
-    operations::runs::{a_detach,a_partition_without,an_expired,eight_instances,repeating_init}
+    operations::runs::{a_detach,a_partition_without,an_expired,eight_instances}
     operations::expired_partitions::the_service_removes
     operations::policies::{a_dropped_inbox,a_shortened_retention}
-    operations::{databases,repair,uuidv7}::
+    operations::databases::{each_database,the_service_starts}
+    operations::repair::a_repair_
+    operations::uuidv7::{an_adopted_empty_table,new_partitions_continue}
     operations::upgrades::an_upgrade_that_fails
-    guard::{duplicates,filter,lock_timeouts,midnight}::
+    guard::{duplicates::,filter::a_merge,lock_timeouts::each_lock,midnight::}
     uniqueness::{absence,uuid_keys}::
     # Retention holds and pauses
     operations::holds::a_paused_run
     operations::saved_rows::replayed_and_deleted_rows
     # The health status
-    health::{alarms,history,test_inserts,webhook}::
+    health::{alarms,webhook}::
+    health::history::{an_outage_of_the_database,the_api_changes}
+    health::test_inserts::{a_constraint_that,the_test_insert_leaves}
     health::incidents::{a_dropped_partition,a_run_gives,a_truncated_partition}
     health::numbers::only_committed_messages
     # Adoption and undo
@@ -27,13 +31,14 @@ main_paths=(
     identity::unmanage::a_copy_is_named
     neighbours::dumps::
     # The command line, the API and the web UI
-    interfaces::{removal_dates,web_ui}::
-    interfaces::cli::{a_message_is_found,init_prints,operators_can,plan::,the_exit_code,wrong_input}
+    interfaces::{removal_dates::each_partition,web_ui::}
+    interfaces::cli::plan::{a_preview,plan_,the_sql_of_a_dry_run}
+    interfaces::cli::{a_message_is_found,init_prints,operators_can,the_exit_code,wrong_input}
     interfaces::http::{a_message_is_found,a_partition_on_hold,a_run_can_be,access::,errors_are}
     # The library
     consumer::{a_batch_is_processed,a_lost_answer,a_message_is_processed,time_limit::}
     consumer::{an_sql_error,storm::,transactions_that_collide}
-    broker::{acknowledgements,batches,example,health}::
+    broker::{acknowledgements::unacknowledged,batches::,example::,health::}
     broker::handlers::{a_handler_cannot_commit,random_handlers}
     broker::names::a_second_name
     broker::pause::a_migration_that_adds
