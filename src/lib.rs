@@ -88,6 +88,7 @@
     doc = "[`consumer::broker::Consumer::new`]: #features",
     doc = "[`consumer::broker::MemorySource`]: #features"
 )]
+#![cfg_attr(not(feature = "kafka"), forbid(unsafe_code))]
 
 mod clock;
 pub mod consumer;

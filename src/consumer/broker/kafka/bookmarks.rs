@@ -1,177 +1,314 @@
-//! What a member commits in each of its partitions: its position, whether it may read on, and a
-//! mark of the log that the position belongs to. The last two are the metadata of the group's
-//! offset, so their text is a stored format.
+//! The state of one assigned partition: its position, the log that the position belongs to, and
+//! whether it may be read. Only the polling thread changes it.
 
-use std::{collections::HashMap, sync::Mutex};
+use std::{collections::HashMap, mem, time::Instant};
 
-use super::{mark::Mark, unacknowledged::Partition};
+use chrono::{DateTime, TimeDelta, Utc};
+use rdkafka::Offset;
+use uuid::Uuid;
 
-/// The first word of the metadata, with the number of its format.
-const FORMAT: &str = "inboxd:3";
+use super::{
+    cursor::{Cursor, Entry, Position, Step},
+    group::Ending,
+    metadata::Commit,
+    partition::Partition,
+    rewinds::{self, Decision, Facts},
+    settings::ResetPolicy,
+    survey::{Log, Survey},
+    unacknowledged::{Ticket, Unacknowledged},
+};
+use crate::clock;
 
-/// The bookmark of each assigned partition. Nothing is committed for a partition that has none.
-pub(super) type Bookmarks = Mutex<HashMap<Partition, Bookmark>>;
+/// An inbox may have forgotten the records that are older than this.
+const MAX_REPEAT_AGE: TimeDelta = TimeDelta::days(1);
 
-/// Unless a partition is being read, its records are dropped, and its position stays.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+/// The bookmark of each assigned partition. Removing one revokes its records, and ends its commits.
+pub(super) type Bookmarks = HashMap<Partition, Bookmark>;
+
+/// The position moves only while a partition is being read. Each `cut` is what a halt would name.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum State {
-    #[default]
     Reading,
-    /// librdkafka has left the position by itself, and the next check must choose the start. If the
-    /// log was cut, then at `cut` or earlier.
-    Suspended { cut: i64 },
-    /// A check has chosen the position, and a new client must start there.
-    Moved,
-    /// No start is safe. Only a reset of the group's offset ends this.
-    Halted { cut: i64 },
+    /// This may be another log. It is read from its beginning if its first record is recent.
+    Unproven {
+        cut: i64,
+    },
+    /// The next survey must choose the start, because librdkafka has left the position, or because
+    /// the group has none.
+    Suspended {
+        cut: i64,
+    },
+    /// No start is safe. Only a reset of the group's offset or a new topic ends this.
+    Halted {
+        cut: i64,
+    },
 }
 
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(super) struct Bookmark {
-    /// The first unprocessed offset. It is unknown until a group without an offset begins to read.
-    pub(super) position: Option<i64>,
-    pub(super) state: State,
-    pub(super) mark: Option<Mark>,
-    /// The position at the latest check. This member has only just processed the later records.
-    pub(super) checked_position: i64,
-    /// The highest timestamp that this member has received since the assignment.
-    pub(super) newest_ms: Option<i64>,
+    partition: Partition,
+    state: State,
+    place: u64,
+    topic_id: Option<Uuid>,
+    pub(super) cursor: Cursor,
+    pub(super) unacknowledged: Unacknowledged,
+    /// The epoch of the partition's leader in the latest survey.
+    leader_epoch: Option<i32>,
+    /// A survey that was asked for before this time says nothing about the present state.
+    changed_at: Instant,
+    /// Whether the position was moved to where only a new client can safely start. A seek is not
+    /// enough, because librdkafka's own reset can overrule it.
+    is_moved: bool,
+    /// The position that was last passed to librdkafka.
+    stored: Option<Position>,
     /// Whether there is a change that librdkafka's background commit could miss.
     pub(super) needs_commit: bool,
 }
 
 impl Bookmark {
-    /// Reads a commit. Its metadata counts only in our format, and only beside the offset for which
-    /// it was written: MirrorMaker translates the offset, but copies the metadata unchanged.
-    pub(super) fn committed(offset: i64, metadata: &str) -> Self {
-        let words = metadata.strip_prefix(&format!("{FORMAT} {offset} "));
-        let (state, mark) = words.and_then(parse).unwrap_or_default();
+    /// A bookmark without a position. Surveys count for it from `since` on.
+    pub(super) fn new(partition: Partition, place: u64, since: Instant) -> Self {
         Self {
-            position: Some(offset),
-            state,
-            mark,
-            checked_position: offset,
-            ..Self::default()
+            partition,
+            state: State::Reading,
+            place,
+            topic_id: None,
+            cursor: Cursor::default(),
+            unacknowledged: Unacknowledged::default(),
+            leader_epoch: None,
+            changed_at: since,
+            is_moved: false,
+            stored: None,
+            needs_commit: false,
         }
     }
 
-    /// The metadata to commit with this offset.
-    pub(super) fn metadata(&self, offset: i64) -> String {
-        let state = match self.state {
-            State::Reading | State::Moved => "reading".to_owned(),
-            State::Suspended { cut } => format!("suspended {cut}"),
-            State::Halted { cut } => format!("halted {cut}"),
+    /// Continues with what the group has committed.
+    pub(super) fn resume(&mut self, commit: Commit) {
+        (self.state, self.topic_id) = (commit.state, commit.topic_id);
+        (self.cursor.next, self.stored) = (Some(commit.position), Some(commit.position));
+        self.warn_of_halt();
+    }
+
+    /// Begins without an offset, in the topic that has this id.
+    pub(super) fn begin(&mut self, topic_id: Option<Uuid>, policy: ResetPolicy) {
+        self.topic_id = topic_id;
+        if policy != ResetPolicy::Earliest {
+            self.state = State::Suspended { cut: 0 };
+        }
+    }
+
+    /// Returns where librdkafka must start, which it is about to do.
+    pub(super) fn start(&mut self) -> Offset {
+        self.is_moved = false;
+        match (self.state, self.cursor.next) {
+            (State::Reading | State::Suspended { .. }, Some(next)) => Offset::Offset(next.offset),
+            (State::Reading | State::Unproven { .. }, _) => Offset::Beginning,
+            // Nothing is read there, and this is never outside the log.
+            (State::Suspended { .. } | State::Halted { .. }, _) => Offset::End,
+        }
+    }
+
+    pub(super) fn is_read(&self) -> bool {
+        !self.is_moved && matches!(self.state, State::Reading | State::Unproven { .. })
+    }
+
+    pub(super) fn is_suspended(&self) -> bool {
+        matches!(self.state, State::Suspended { .. })
+    }
+
+    /// Says why the partition is halted, if it is.
+    pub(super) fn describe_halt(&self) -> Option<String> {
+        let (State::Halted { cut }, Some(next)) = (self.state, self.cursor.next) else {
+            return None;
         };
-        let numbers = self.mark.into_iter().flat_map(Mark::to_numbers);
-        let mark: String = numbers.map(|number| format!(" {number}")).collect();
-        format!("{FORMAT} {offset} {state}{mark}")
+        Some(rewinds::describe_halt(&self.partition, next.offset, cut))
     }
 
-    /// The time just after the newest record that this member or an earlier one has received.
-    pub(super) fn read_until_ms(&self) -> Option<i64> {
-        let received = self.newest_ms.map(|newest| newest.max(0) + 1);
-        received.or(self.mark.map(|mark| mark.read.time_ms))
+    /// Returns the ticket of a record, unless the record must be dropped.
+    pub(super) fn receive(&mut self, record: Entry, time: Option<DateTime<Utc>>) -> Option<Ticket> {
+        if let (State::Unproven { cut }, false) = (self.state, self.is_moved) {
+            // A timestamp that is far ahead says nothing about the age of its record.
+            if time.is_some_and(|time| (clock::now() - time).abs() <= MAX_REPEAT_AGE) {
+                tracing::warn!(
+                    "{}",
+                    rewinds::describe_rewind(&self.partition, record.offset)
+                );
+                self.cursor = Cursor::default();
+                self.set_state(State::Reading);
+            } else {
+                self.halt(cut);
+            }
+        }
+        let start = self.follow(record)?;
+        Some(self.unacknowledged.add(start))
     }
 
-    /// Follows the consumer's progress.
-    pub(super) fn advance_to(&mut self, offset: i64) {
-        if self.state == State::Reading {
-            self.position = Some(offset);
+    /// Moves past a record or a marker, and returns the position before it, unless it is dropped.
+    pub(super) fn follow(&mut self, entry: Entry) -> Option<Position> {
+        if self.is_moved || self.state != State::Reading {
+            return None;
+        }
+        match self.cursor.follow(entry) {
+            Step::Take(start) => {
+                if entry.offset < start.offset {
+                    tracing::warn!(
+                        "{}",
+                        rewinds::describe_rewind(&self.partition, entry.offset)
+                    );
+                }
+                return Some(start);
+            }
+            Step::Drop => {}
+            Step::Contradiction(cut) => self.set_state(State::Suspended { cut }),
+        }
+        None
+    }
+
+    /// Suspends the partition, because librdkafka is about to return to the beginning of the log.
+    pub(super) fn overrule_reset(&mut self) {
+        // Without a position, librdkafka only repeats its search for the first one.
+        if let (State::Reading, false, Some(next)) = (self.state, self.is_moved, self.cursor.next) {
+            self.cursor.note_reset();
+            self.set_state(State::Suspended { cut: next.offset });
         }
     }
 
-    /// Stops reading until the next check.
-    pub(super) fn suspend(&mut self, cut: i64) {
-        if self.state == State::Reading {
-            self.set_state(State::Suspended { cut });
+    /// Compares the bookmark with what the brokers say, and returns why the client must end.
+    pub(super) fn compare(&mut self, survey: &Survey, policy: ResetPolicy) -> Option<Ending> {
+        if survey.asked_at < self.changed_at {
+            return None;
+        }
+        if let Some(id) = survey.topic_id(&self.partition.topic) {
+            self.compare_topic_id(id);
+        }
+
+        let mut ending = None;
+        if let Some(log) = survey.log(&self.partition) {
+            if let State::Suspended { cut } = self.state {
+                ending = self.choose_start(cut, log, policy);
+            }
+            ending = ending.or(self.compare_leader(log));
+        }
+        let moved = Ending::NewClient("a partition must start at another offset");
+        ending.or(self.is_moved.then_some(moved))
+    }
+
+    fn compare_topic_id(&mut self, id: Uuid) {
+        match self.topic_id.replace(id) {
+            Some(old) if old == id => {}
+            Some(_) => {
+                let cut = self.cursor.next.map_or(0, |next| next.offset);
+                self.move_to(Position::at(0), State::Unproven { cut });
+            }
+            None => self.needs_commit = true,
         }
     }
 
-    pub(super) fn set_state(&mut self, state: State) {
-        self.state = state;
-        self.needs_commit = true;
+    fn compare_leader(&mut self, log: Log) -> Option<Ending> {
+        let (next, epoch) = (self.cursor.next?, log.leader_epoch?);
+        let earlier = self.leader_epoch.replace(epoch);
+        if self.state != State::Reading {
+            return None;
+        }
+
+        // At the end of a log, no record brings an epoch for a position that lacks one.
+        if next.epoch.is_none() && next.offset == log.end {
+            self.cursor.next = Some(Position::under_leader(log.end, Some(epoch)));
+        }
+        // A new leader may have cut the log, and no further record may arrive to show it.
+        let known = earlier.or(next.epoch_number());
+        self.cursor.needs_seek |= known.is_some_and(|known| known != epoch);
+        (earlier > Some(epoch)).then_some(Ending::NewClient("the epoch of a leader has fallen"))
     }
 
-    pub(super) fn set_mark(&mut self, mark: Option<Mark>) {
-        self.needs_commit |= mark != self.mark;
-        self.mark = mark;
+    fn choose_start(&mut self, cut: i64, log: Log, policy: ResetPolicy) -> Option<Ending> {
+        let end = Position::under_leader(log.end, log.leader_epoch);
+        let Some(position) = self.cursor.next else {
+            // This is committed at once, or the next owner would start at a later end.
+            if policy == ResetPolicy::Latest {
+                self.move_to(end, State::Reading);
+            }
+            return None;
+        };
+
+        let outside = rewinds::outside_the_log(&self.partition, position.offset);
+        let decision = rewinds::decide(&Facts {
+            position,
+            cut,
+            may_retry: self.cursor.may_retry(),
+            log,
+            policy,
+        });
+        match decision {
+            Decision::Retry => {
+                self.cursor.retry();
+                self.set_state(State::Reading);
+                return None;
+            }
+            Decision::SkipToOldest(start) => {
+                tracing::warn!(
+                    "{outside}. The consumer continues with the oldest record, at offset {start}. \
+                     Kafka has deleted records that were not processed yet, so raise the topic's \
+                     retention"
+                );
+                self.move_to(Position::at(start), State::Reading);
+            }
+            Decision::SkipToEnd(start) => {
+                tracing::warn!(
+                    "{outside}. The consumer skips to the end, at offset {start}, so the records \
+                     that the log still has are not processed. To process them, reset the group's \
+                     offset, and set auto.offset.reset to earliest"
+                );
+                self.move_to(end, State::Reading);
+            }
+            Decision::Refuse => {}
+            Decision::StartOver(cut) => self.move_to(position, State::Unproven { cut }),
+            Decision::HaltAt(cut) => self.halt(cut),
+        }
+        (policy == ResetPolicy::Error).then_some(Ending::NoValidOffset(outside))
     }
-}
 
-/// Reads the words that follow the offset in the metadata.
-fn parse(text: &str) -> Option<(State, Option<Mark>)> {
-    let mut words = text.split(' ');
-    let state = words.next()?;
-    let number = |word: &str| word.parse().ok().filter(|number| *number >= 0);
-    let numbers: Vec<i64> = words.map(number).collect::<Option<_>>()?;
-    let (state, mark) = match (state, numbers.as_slice()) {
-        ("reading", mark) => (State::Reading, mark),
-        ("suspended", [cut, mark @ ..]) => (State::Suspended { cut: *cut }, mark),
-        ("halted", [cut, mark @ ..]) => (State::Halted { cut: *cut }, mark),
-        _ => return None,
-    };
-    Some((state, Mark::from_numbers(mark)))
-}
+    /// Returns what to commit, if it has changed since the last call, and whether that needs a
+    /// commit of its own. librdkafka's background commit sends only offsets that have risen.
+    pub(super) fn take_change(&mut self) -> Option<(Commit, bool)> {
+        let unfinished = self.unacknowledged.first().filter(|_| !self.is_moved);
+        let position = unfinished.or(self.cursor.next)?;
+        let (old, needs_commit) = (
+            self.stored.replace(position),
+            mem::take(&mut self.needs_commit),
+        );
+        if old == Some(position) && !needs_commit {
+            return None;
+        }
 
-#[cfg(test)]
-mod tests {
-    use super::*;
+        let commit = Commit {
+            position,
+            state: self.state,
+            place: self.place,
+            topic_id: self.topic_id,
+        };
+        // Without a first commit, the next owner could skip records that are in progress here.
+        let has_risen = old.is_some_and(|old| old.offset < position.offset);
+        Some((commit, needs_commit || !has_risen))
+    }
 
-    /// Later versions must still understand these texts, so do not change them.
-    #[test]
-    fn the_metadata_of_format_3_is_read_and_written_unchanged() {
-        for (metadata, state, has_mark) in [
-            ("inboxd:3 30 reading", State::Reading, false),
-            (
-                "inboxd:3 30 reading 10 7000 20 8000 30",
-                State::Reading,
-                true,
-            ),
-            (
-                "inboxd:3 30 suspended 25",
-                State::Suspended { cut: 25 },
-                false,
-            ),
-            (
-                "inboxd:3 30 halted 5 1 2 3 4 5",
-                State::Halted { cut: 5 },
-                true,
-            ),
-        ] {
-            let bookmark = Bookmark::committed(30, metadata);
-            assert_eq!((bookmark.state, bookmark.mark.is_some()), (state, has_mark));
-            assert_eq!(bookmark.metadata(30), metadata);
+    fn move_to(&mut self, position: Position, state: State) {
+        (self.cursor, self.is_moved) = (Cursor::at(Some(position)), true);
+        self.set_state(state);
+    }
+
+    fn halt(&mut self, cut: i64) {
+        self.set_state(State::Halted { cut });
+        self.warn_of_halt();
+    }
+
+    fn warn_of_halt(&self) {
+        if let Some(halt) = self.describe_halt() {
+            tracing::warn!("{halt}");
         }
     }
 
-    #[test]
-    fn other_formats_and_the_metadata_of_another_offset_are_ignored() {
-        for metadata in [
-            "inboxd:3 300 halted 5",
-            "inboxd:3 3 reading 10 7000 20 8000 30",
-            "inboxd:3 30 reading 10 7000 20 8000",
-            "inboxd:3 30 halted -5",
-            "inboxd:4 30 halted 5",
-            "inboxd:2 30 10 30 30",
-            "AgAAAYvP5WgA",
-        ] {
-            let bookmark = Bookmark::committed(30, metadata);
-            assert_eq!(bookmark, Bookmark::committed(30, ""), "{metadata}");
-        }
-    }
-
-    #[test]
-    fn only_a_partition_that_is_being_read_follows_the_progress_or_is_suspended() {
-        for state in [
-            State::Suspended { cut: 5 },
-            State::Moved,
-            State::Halted { cut: 5 },
-        ] {
-            let mut bookmark = Bookmark::committed(7, "");
-            bookmark.set_state(state);
-            bookmark.advance_to(101);
-            bookmark.suspend(0);
-            assert_eq!((bookmark.position, bookmark.state), (Some(7), state));
-        }
+    fn set_state(&mut self, state: State) {
+        (self.state, self.changed_at, self.needs_commit) = (state, Instant::now(), true);
     }
 }

@@ -3,7 +3,7 @@
 use std::{
     collections::VecDeque,
     mem,
-    sync::{Arc, Mutex},
+    sync::Arc,
     thread,
     time::{Duration, Instant},
 };
@@ -12,7 +12,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 
 use super::{
     record::{Origin, size_in_bytes},
-    unacknowledged::Segment,
+    unacknowledged::Ticket,
 };
 use crate::consumer::broker::delivery::RawDelivery;
 
@@ -28,11 +28,11 @@ const OVERFLOW_BYTES: usize = 16 * 1024 * 1024;
 /// How often a full buffer is checked for room.
 const RETRY_INTERVAL: Duration = Duration::from_millis(5);
 
-/// A record, and the offsets in which its acknowledgement is noted.
+/// A record, and the ticket with which it is acknowledged.
 pub(super) struct Record {
     pub(super) delivery: RawDelivery,
     pub(super) origin: Origin,
-    pub(super) segment: Arc<Mutex<Segment>>,
+    pub(super) ticket: Ticket,
 }
 
 /// A record in the buffer. Dropping it frees its room.
@@ -127,11 +127,6 @@ impl Writer {
 }
 
 impl Reader {
-    /// Whether the polling thread has stopped polling.
-    pub(super) fn is_closed(&self) -> bool {
-        self.0.is_closed()
-    }
-
     /// Waits for the next record. Returns `None` once the polling thread has ended.
     pub(super) async fn next(&mut self) -> Option<Record> {
         let buffered = self.0.recv().await?;

@@ -61,8 +61,7 @@ pub(super) fn consequence_of(error: &KafkaError, reason: &str) -> Consequence {
         | Code::TopicAuthorizationFailed
         | Code::GroupAuthorizationFailed
         | Code::InvalidSessionTimeout
-        | Code::InconsistentGroupProtocol
-        | Code::AutoOffsetReset => Consequence::Stop(text),
+        | Code::InconsistentGroupProtocol => Consequence::Stop(text),
 
         // A response that is not in Kafka's protocol has this code too, but concerns no record.
         Code::BadMessage if reason.contains("Receive failed") => Consequence::Continue,

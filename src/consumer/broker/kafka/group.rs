@@ -2,12 +2,9 @@
 //! its statistics, errors and warnings go.
 
 use std::{
+    collections::BTreeSet,
     mem,
-    sync::{
-        Arc, Mutex,
-        atomic::{AtomicBool, Ordering},
-    },
-    time::Duration,
+    sync::{Arc, Mutex},
 };
 
 use rdkafka::{
@@ -19,60 +16,93 @@ use rdkafka::{
 };
 
 use super::{
-    bookmarks::{Bookmarks, State},
-    commit_offsets, log_checks,
-    log_ends::{Answer, Inspector, REQUEST_TIMEOUT},
+    bookmarks::Bookmarks,
+    commit_offsets,
     outages::Outages,
-    rewinds::Decision,
+    partition::Partition,
+    renewable::Renewable,
     settings::Settings,
     starts,
-    unacknowledged::{Partition, Partitions},
+    survey::{Inspector, Survey},
+    topic_ids::TopicIds,
 };
-use crate::consumer::lock;
+use crate::consumer::{broker::health::Health, lock};
 
 /// The facility of librdkafka's log. Its only warning says that an offset is outside the log, which
 /// librdkafka reports in no other way.
 const OFFSET_FACILITY: &str = "OFFSET";
 
-/// A broker that does not answer must not delay the last commit for long.
-const LAST_CHECK_TIMEOUT: Duration = Duration::from_secs(2);
-
 pub(super) type Client = BaseConsumer<Group>;
 
-/// The state that the polling thread shares with librdkafka's callbacks and with `log_watch.rs`.
+/// Why a client must stop polling.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) enum Ending {
+    /// A new client must take over, and start at the committed offsets.
+    NewClient(&'static str),
+    /// The run ends, because `auto.offset.reset` is `error`.
+    NoValidOffset(String),
+}
+
+/// The state of one client. librdkafka's callbacks run on the polling thread, so no other thread
+/// takes these locks.
 pub(super) struct Group {
-    pub(super) partitions: Partitions,
-    pub(super) bookmarks: Bookmarks,
-    pub(super) outages: Outages,
-    pub(super) inspector: Arc<Inspector>,
     pub(super) settings: Settings,
-    /// Whether a partition was assigned whose committed offset could not be read.
-    lacks_bookmarks: AtomicBool,
+    pub(super) topics: BTreeSet<String>,
+    pub(super) inspector: Arc<Renewable<Inspector>>,
+    pub(super) outages: Outages,
+    pub(super) bookmarks: Mutex<Bookmarks>,
+    pub(super) topic_ids: Mutex<TopicIds>,
+    ending: Mutex<Option<Ending>>,
     /// The text of librdkafka's latest error, saved here because `poll` returns only an error code.
     latest_error_text: Mutex<String>,
 }
 
 impl Group {
-    pub(super) fn new(settings: &Settings, inspector: Inspector, outages: Outages) -> Self {
+    pub(super) fn new(
+        settings: &Settings,
+        topics: &BTreeSet<String>,
+        inspector: Arc<Renewable<Inspector>>,
+        health: Health,
+    ) -> Self {
         Self {
-            partitions: Partitions::default(),
-            bookmarks: Bookmarks::default(),
-            outages,
-            inspector: Arc::new(inspector),
             settings: settings.clone(),
-            lacks_bookmarks: AtomicBool::new(false),
+            topics: topics.clone(),
+            inspector,
+            outages: Outages::new(settings, health),
+            bookmarks: Mutex::default(),
+            topic_ids: Mutex::default(),
+            ending: Mutex::default(),
             latest_error_text: Mutex::default(),
         }
     }
 
-    /// Whether a new client must take over, and start at the committed offsets. A seek would not be
-    /// enough, because librdkafka never fetches from a new topic whose leader epoch is lower.
-    pub(super) fn needs_new_client(&self) -> bool {
-        self.lacks_bookmarks.load(Ordering::Relaxed)
-            || self.outages.needs_new_client()
-            || lock(&self.bookmarks)
-                .values()
-                .any(|each| each.state == State::Moved)
+    /// The state for the client that replaces this one.
+    pub(super) fn successor(&self) -> Self {
+        let (inspector, health) = (Arc::clone(&self.inspector), self.outages.health.clone());
+        Self {
+            topic_ids: Mutex::new(mem::take(&mut lock(&self.topic_ids))),
+            ..Self::new(&self.settings, &self.topics, inspector, health)
+        }
+    }
+
+    /// Creates a client, which joins the group in the background.
+    pub(super) fn join(self) -> KafkaResult<Client> {
+        let client: Client = self.settings.for_member().create_with_context(self)?;
+        let topics: Vec<&str> = client.context().topics.iter().map(String::as_str).collect();
+        client.subscribe(&topics)?;
+        Ok(client)
+    }
+
+    /// Notes why the client must end. The end of the run takes precedence over a new client.
+    pub(super) fn end(&self, reason: Ending) {
+        let mut ending = lock(&self.ending);
+        if !matches!(*ending, Some(Ending::NoValidOffset(_))) {
+            *ending = Some(reason);
+        }
+    }
+
+    pub(super) fn take_ending(&self) -> Option<Ending> {
+        lock(&self.ending).take()
     }
 
     /// Describes the first halted partition, and says how many there are.
@@ -80,53 +110,35 @@ impl Group {
         let bookmarks = lock(&self.bookmarks);
         let halts = bookmarks
             .iter()
-            .filter_map(|(partition, bookmark)| match bookmark.state {
-                State::Halted { cut } => Some((partition, bookmark.position?, cut)),
-                _ => None,
-            });
-        let (partition, position, cut) = halts.clone().min()?;
-        let first = Decision::HaltAt(cut).describe(partition, position);
+            .filter_map(|(partition, bookmark)| Some((partition, bookmark.describe_halt()?)));
+        let (_, first) = halts.clone().min()?;
         Some(match halts.count() {
             1 => first,
             count => format!("{first}. In all, {count} partitions are halted, each with a warning"),
         })
     }
 
-    /// Compares the logs of the assigned partitions with their marks, and returns their ends.
-    pub(super) fn check_logs(&self) -> Answer {
-        log_checks::check(
-            &self.inspector,
-            &self.settings,
-            &self.bookmarks,
-            REQUEST_TIMEOUT,
-        )
-    }
-
-    /// With `auto.offset.reset = error`, librdkafka does not say which offset is outside its log.
-    pub(super) fn suspend_beyond_ends(&self) {
-        let ends = self.check_logs().unwrap_or_default();
-        for (partition, bookmark) in lock(&self.bookmarks).iter_mut() {
-            if let Some(Ok(end)) = ends.get(partition)
-                && bookmark.position > Some(*end)
-            {
-                bookmark.suspend(*end);
+    /// Compares the assigned partitions with what the brokers say about their logs.
+    pub(super) fn compare(&self, survey: &Survey) {
+        self.learn_topic_ids(survey);
+        let policy = self.settings.reset_policy();
+        for bookmark in lock(&self.bookmarks).values_mut() {
+            if let Some(ending) = bookmark.compare(survey, policy) {
+                self.end(ending);
             }
         }
     }
 
-    /// Makes the marks cover the last records. The bookmarks are taken away meanwhile, or an
-    /// earlier check that is still in progress could take the place of this one.
-    pub(super) fn check_logs_before_leaving(&self) {
-        let taken = mem::take(&mut *lock(&self.bookmarks));
-        let checked =
-            log_checks::check_alone(&self.inspector, &self.settings, taken, LAST_CHECK_TIMEOUT);
-        *lock(&self.bookmarks) = checked;
+    pub(super) fn learn_topic_ids(&self, survey: &Survey) {
+        // librdkafka never fetches from a new topic whose leader epoch is lower than the old one's.
+        if lock(&self.topic_ids).learn(survey) {
+            self.end(Ending::NewClient("a topic was created again"));
+        }
     }
 
     /// A failure is only logged, because it can only cause redeliveries.
     pub(super) fn store_offsets(&self, client: &Client) {
-        let result = commit_offsets::store_offsets(client, &self.partitions, &self.bookmarks);
-        if let Err(error) = result {
+        if let Err(error) = commit_offsets::store_offsets(client, &mut lock(&self.bookmarks)) {
             tracing::warn!(
                 %error,
                 "could not store Kafka offsets for the next commit, so records that were already \
@@ -136,15 +148,14 @@ impl Group {
     }
 
     fn assign_partitions(&self, client: &Client, assigned: &TopicPartitionList) {
-        match starts::choose(client, &self.inspector, &self.settings, assigned) {
+        match starts::choose(client, assigned) {
             Ok(bookmarks) => lock(&self.bookmarks).extend(bookmarks),
             Err(error) => {
                 tracing::warn!(
                     %error,
-                    "could not read the committed offsets of the newly assigned Kafka partitions, \
-                     so the consumer joins its group again"
+                    "could not read the committed offsets of the newly assigned Kafka partitions"
                 );
-                self.lacks_bookmarks.store(true, Ordering::Relaxed);
+                self.end(Ending::NewClient("it must join its group again"));
             }
         }
     }
@@ -159,11 +170,8 @@ impl Group {
     fn overrule_reset(&self, warning: &str) {
         let warning = format!(" {warning}");
         for (Partition { topic, number }, bookmark) in lock(&self.bookmarks).iter_mut() {
-            // Without a position, librdkafka only repeats its search for the first one.
-            if let Some(position) = bookmark.position
-                && warning.contains(&format!(" {topic} [{number}]: "))
-            {
-                bookmark.suspend(position);
+            if warning.contains(&format!(" {topic} [{number}]: ")) {
+                bookmark.overrule_reset();
             }
         }
     }
@@ -180,12 +188,9 @@ impl Group {
         }
         // Store the offsets first, because revoking forgets them.
         self.store_offsets(client);
-        let is_revoked = |partition: &Partition| {
-            let found = revoked.find_partition(&partition.topic, partition.number);
-            found.is_some()
-        };
-        self.partitions.revoke(is_revoked);
-        lock(&self.bookmarks).retain(|partition, _| !is_revoked(partition));
+        for element in revoked.elements() {
+            lock(&self.bookmarks).remove(&Partition::of(&element));
+        }
     }
 }
 

@@ -1,72 +1,115 @@
-//! Checks the logs of the assigned partitions every few seconds, and keeps their ends for
-//! `stalls.rs`. This has a thread of its own, so that a slow answer never holds up the polling.
+//! Surveys the assigned logs every few seconds. This has a thread of its own, so that a slow answer
+//! never holds up the polling. It gets a copy of the partitions' names, and changes nothing.
 
 use std::{
-    collections::HashMap,
+    collections::BTreeSet,
     io,
-    sync::Arc,
+    sync::{
+        Arc,
+        mpsc::{self, TryRecvError},
+    },
     thread::{self, JoinHandle},
     time::{Duration, Instant},
 };
 
-use tokio::sync::watch;
-
 use super::{
-    group::Group,
-    log_ends::{self, Answer, REQUEST_TIMEOUT},
+    partition::Partition,
+    renewable::Renewable,
+    survey::{Inspector, Survey},
 };
-use crate::consumer::lock;
 
 const INTERVAL: Duration = Duration::from_secs(3);
 
-/// How soon an idle thread notices that it must end.
+/// The interval while a partition waits for an answer.
+const URGENT_INTERVAL: Duration = Duration::from_millis(500);
+
+/// How soon an idle thread notices a question, or that it must end.
 const POLL_TIMEOUT: Duration = Duration::from_millis(100);
+
+/// The inspector is replaced after this many surveys in a row have failed.
+const MAX_FAILURES: u32 = 3;
 
 /// The handle of the thread that asks.
 pub(super) struct LogWatch {
-    answer: watch::Receiver<Answer>,
+    pub(super) latest: Survey,
+    /// Whether a question has not been answered yet.
+    is_asking: bool,
+    asked_at: Instant,
+    questions: mpsc::Sender<Vec<Partition>>,
+    answers: mpsc::Receiver<Survey>,
     thread: JoinHandle<()>,
 }
 
 impl LogWatch {
     /// Starts the thread. `topics` are those of the subscription.
-    pub(super) fn start(group: Arc<Group>, topics: Vec<String>) -> io::Result<Self> {
-        let (reply, answer) = watch::channel(Ok(HashMap::new()));
+    pub(super) fn start(
+        inspector: Arc<Renewable<Inspector>>,
+        topics: BTreeSet<String>,
+    ) -> io::Result<Self> {
+        let (questions, asked) = mpsc::channel();
+        let (reply, answers) = mpsc::channel();
         Ok(Self {
-            answer,
+            latest: Survey::empty(),
+            is_asking: false,
+            asked_at: Instant::now(),
+            questions,
+            answers,
             thread: thread::Builder::new()
-                .name("inboxd-log-ends".to_owned())
-                .spawn(move || keep_asking(&group, &topics, &reply))?,
+                .name("inboxd-log-watch".to_owned())
+                .spawn(move || keep_answering(&inspector, &topics, &asked, &reply))?,
         })
     }
 
-    pub(super) fn latest(&self) -> Answer {
-        self.answer.borrow().clone()
+    /// Asks about these partitions if the next survey is due.
+    pub(super) fn ask(&mut self, is_urgent: bool, partitions: impl FnOnce() -> Vec<Partition>) {
+        let interval = if is_urgent { URGENT_INTERVAL } else { INTERVAL };
+        if !self.is_asking && self.asked_at.elapsed() >= interval {
+            self.is_asking = self.questions.send(partitions()).is_ok();
+            self.asked_at = Instant::now();
+        }
     }
 
-    /// Tells the thread to end. It first finishes a request that is in progress.
+    /// Returns the survey that has arrived since the last call.
+    pub(super) fn receive(&mut self) -> Option<&Survey> {
+        self.latest = self.answers.try_recv().ok()?;
+        self.is_asking = false;
+        Some(&self.latest)
+    }
+
+    /// Tells the thread to end. It first finishes a survey that is in progress.
     pub(super) fn stop(self) -> JoinHandle<()> {
         self.thread
     }
 }
 
-fn keep_asking(group: &Group, topics: &[String], reply: &watch::Sender<Answer>) {
-    let inspector = &group.inspector;
-    let mut asked_at = Instant::now();
-    while !reply.is_closed() {
+fn keep_answering(
+    inspector: &Renewable<Inspector>,
+    topics: &BTreeSet<String>,
+    questions: &mpsc::Receiver<Vec<Partition>>,
+    reply: &mpsc::Sender<Survey>,
+) {
+    let mut failures = 0;
+    loop {
+        let client = inspector.get();
         // Polling discards the client's log and its errors, which would pile up otherwise.
-        let _ = inspector.poll(POLL_TIMEOUT);
-        if asked_at.elapsed() < INTERVAL {
-            continue;
-        }
-
-        asked_at = Instant::now();
-        let answer = if lock(&group.bookmarks).is_empty() {
-            // A frozen broker costs the member its partitions, and the outage must stay visible.
-            log_ends::leaders(inspector, topics, REQUEST_TIMEOUT).map(|_| HashMap::new())
-        } else {
-            group.check_logs()
+        let _ = client.poll(POLL_TIMEOUT);
+        let partitions = match questions.try_recv() {
+            Ok(partitions) => partitions,
+            Err(TryRecvError::Empty) => continue,
+            Err(TryRecvError::Disconnected) => return,
         };
-        let _ = reply.send(answer);
+        let survey = Survey::take(&client, topics, partitions);
+        failures = if survey.error.is_some() {
+            failures + 1
+        } else {
+            0
+        };
+        if reply.send(survey).is_err() {
+            return;
+        }
+        if failures == MAX_FAILURES {
+            inspector.renew(&client);
+            failures = 0;
+        }
     }
 }

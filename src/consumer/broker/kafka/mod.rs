@@ -4,42 +4,45 @@
 mod bookmarks;
 mod buffer;
 mod commit_offsets;
+mod cursor;
 mod errors;
 mod group;
-mod log_checks;
-mod log_ends;
 mod log_watch;
-mod mark;
 mod member;
+mod metadata;
+mod native;
 mod outages;
+mod partition;
+mod poller;
 mod record;
+mod renewable;
 mod rewinds;
 mod settings;
 mod stalls;
 mod starts;
+mod survey;
+mod topic_ids;
 mod topics;
 mod unacknowledged;
 
-use std::{
-    fmt,
-    sync::{Arc, Mutex, atomic::AtomicBool},
-    thread,
-    time::Duration,
-};
+use std::{fmt, sync::Arc, thread, time::Duration};
 
-use rdkafka::{error::KafkaError, producer::FutureProducer};
+use rdkafka::{
+    error::{KafkaError, RDKafkaErrorCode as Code},
+    producer::FutureProducer,
+};
 use tokio::{runtime::Handle, sync::oneshot};
 
 use self::{
-    group::Group, log_ends::Silent, member::Member, outages::Outages, record::Origin,
-    settings::Settings, unacknowledged::Segment,
+    group::Group, member::Member, record::Origin, renewable::Renewable, settings::Settings,
+    survey::Silent, unacknowledged::Ticket,
 };
 use super::{
     delivery::RawDelivery,
     health::Health,
     source::{Demand, Receipt, Received, Source, SourceError},
 };
-use crate::consumer::{BoxError, lock};
+use crate::consumer::BoxError;
 
 /// A source of messages that reads Kafka topics as a member of a consumer group. Records that have
 /// the same key are processed in order.
@@ -66,8 +69,8 @@ use crate::consumer::{BoxError, lock};
 /// | `error` | It stops with an error instead, as it does for a group that has no offset yet. |
 ///
 /// The source also notices if an unclean leader election cuts a log, or if a topic is created
-/// again. It then logs a warning, and reads again from where the log was sound. If that could skip
-/// records or repeat forgotten ones, it halts the partition, and the consumer is
+/// again. It then logs a warning, and continues at the cut or at the beginning of the new topic. If
+/// a start could skip records or repeat forgotten ones, it halts the partition, and the consumer is
 /// [paused](super::Status::Paused) until you reset the group's offset. For this, it uses the
 /// metadata of the group's offsets.
 ///
@@ -94,15 +97,13 @@ pub struct KafkaSource {
     clients: Option<Clients>,
     /// Once the topics were found, "unknown topic" is retried. A restarting broker can report it.
     has_found_topics: bool,
-    /// See `stalls.rs`.
-    has_tried_new_client: Arc<AtomicBool>,
     health: Health,
 }
 
 struct Clients {
     member: Member,
     /// The producer of dead letters.
-    producer: FutureProducer,
+    producer: Arc<Renewable<FutureProducer>>,
 }
 
 impl KafkaSource {
@@ -130,7 +131,6 @@ impl KafkaSource {
             dead_letter_topic: Arc::from(dead_letter_topic.into()),
             clients: None,
             has_found_topics: false,
-            has_tried_new_client: Arc::default(),
             health: Health::default(),
         }
     }
@@ -164,25 +164,19 @@ impl KafkaSource {
     /// Creates the clients, which connect in the background.
     fn create_clients(&self) -> Result<Clients, BoxError> {
         self.check_settings()?;
-        let producer = self.settings.for_producer().create();
-        let producer = producer.map_err(describe_refusal)?;
-        let member = self.join_group()?;
-        Ok(Clients { member, producer })
-    }
-
-    fn join_group(&self) -> Result<Member, BoxError> {
         let settings = &self.settings;
-        let inspector = settings
-            .for_inspector()
-            .create_with_context(Silent)
-            .map_err(describe_refusal)?;
-        let has_tried_new_client = Arc::clone(&self.has_tried_new_client);
-        let outages = Outages::new(settings, self.health.clone(), has_tried_new_client);
-        let client = settings
-            .for_member()
-            .create_with_context(Group::new(settings, inspector, outages))
-            .map_err(describe_refusal)?;
-        Member::join(client, &self.topics)
+        let producer = Renewable::new(settings.for_producer(), |config| config.create());
+        let producer = producer.map_err(describe_refusal)?;
+        let inspector = Renewable::new(settings.for_inspector(), |config| {
+            config.create_with_context(Silent)
+        });
+        let inspector = inspector.map_err(describe_refusal)?;
+
+        let topics = self.topics.iter().cloned().collect();
+        let group = Group::new(settings, &topics, inspector, self.health.clone());
+        self.health.set_joining(true);
+        let member = Member::start(group.join().map_err(describe_refusal)?)?;
+        Ok(Clients { member, producer })
     }
 
     /// Refuses a compacted topic for dead letters. Only warns if the topic cannot be inspected.
@@ -225,16 +219,7 @@ impl Source for KafkaSource {
     type Receipt = KafkaReceipt;
 
     async fn connect(&mut self, _: Demand) -> Result<(), SourceError> {
-        let has_left = match &mut self.clients {
-            Some(clients) => clients.member.has_left().await,
-            None => false,
-        };
         let clients = match self.clients.take() {
-            Some(mut clients) if has_left => {
-                clients.member.clear_transient_errors()?;
-                clients.member = self.join_group().map_err(SourceError::Permanent)?;
-                clients
-            }
             // An existing member reconnects automatically, and may keep its partitions.
             Some(clients) => clients,
             None => self.create_clients().map_err(SourceError::Permanent)?,
@@ -246,7 +231,7 @@ impl Source for KafkaSource {
         topics.push(self.dead_letter_topic.to_string());
         let lookup = on_own_thread(move || {
             let inspector = inspector.upgrade().ok_or("the Kafka client has failed")?;
-            topics::check_existence(&inspector, &topics)
+            topics::check_existence(&inspector.get(), &topics)
         });
         let lookup = lookup.await?;
         // The lookup shows whether the brokers are reachable now, so earlier transient errors are
@@ -273,8 +258,8 @@ impl Source for KafkaSource {
         let record = clients.member.next().await?;
         let receipt = KafkaReceipt {
             origin: record.origin,
-            segment: record.segment,
-            producer: clients.producer.clone(),
+            ticket: record.ticket,
+            producer: Arc::clone(&clients.producer),
             dead_letter_topic: Arc::clone(&self.dead_letter_topic),
         };
         Ok(Some(Received::new(record.delivery, receipt)))
@@ -297,8 +282,8 @@ impl Source for KafkaSource {
 /// An acknowledgement is ignored once the record's partition has been revoked from this consumer.
 pub struct KafkaReceipt {
     origin: Origin,
-    segment: Arc<Mutex<Segment>>,
-    producer: FutureProducer,
+    ticket: Ticket,
+    producer: Arc<Renewable<FutureProducer>>,
     dead_letter_topic: Arc<str>,
 }
 
@@ -315,7 +300,7 @@ impl Receipt for KafkaReceipt {
     /// Marks the record as finished, without contacting Kafka. A background thread commits its
     /// offset once all earlier records of the partition have been acknowledged too.
     async fn ack(self) -> Result<(), BoxError> {
-        lock(&self.segment).acknowledge(self.origin.offset);
+        self.ticket.acknowledge();
         Ok(())
     }
 
@@ -328,14 +313,20 @@ impl Receipt for KafkaReceipt {
         let copy = record::dead_letter(topic, delivery, &self.origin, extra_headers);
         // Fail at once if the producer's queue is full. The consumer retries the dead letter.
         let queue_timeout = Duration::ZERO;
-        match self.producer.send(copy, queue_timeout).await {
-            Ok(_) => Ok(()),
-            Err((error, _unsent)) => Err(error.into()),
+        let producer = self.producer.get();
+        let Err((error, _unsent)) = producer.send(copy, queue_timeout).await else {
+            return Ok(());
+        };
+        if error.rdkafka_error_code() == Some(Code::MessageTimedOut) {
+            // Creating and dropping a client both block.
+            let renewable = Arc::clone(&self.producer);
+            on_own_thread(move || renewable.renew(&producer)).await?;
         }
+        Err(error.into())
     }
 
     fn is_revoked(&self) -> bool {
-        lock(&self.segment).is_revoked()
+        self.ticket.is_revoked()
     }
 }
 

@@ -2,17 +2,17 @@
 //! without returning an error, so they show only in the progress, its statistics and its commits.
 
 use std::{
-    sync::{Arc, Mutex, atomic::AtomicBool},
+    sync::Mutex,
     time::{Duration, Instant},
 };
 
 use rdkafka::{Statistics, error::RDKafkaErrorCode as Code};
 
 use super::{
-    log_ends::Answer,
+    partition::Partition,
     settings::Settings,
     stalls::{PATIENCE, SAMPLE_INTERVAL, Sample, Stalls},
-    unacknowledged::Partition,
+    survey::Survey,
 };
 use crate::consumer::{
     broker::health::{Health, Problem},
@@ -22,6 +22,9 @@ use crate::consumer::{
 /// A rebalance can wait for the session of a dead member, which by default lasts 45 seconds.
 const LONGEST_JOIN: Duration = Duration::from_secs(60);
 
+/// By default, librdkafka waits at most ten seconds before it connects again.
+const LONGEST_RECONNECT: Duration = Duration::from_secs(20);
+
 /// By default, librdkafka repeats a refused request at least once a second.
 const RECENT: Duration = Duration::from_secs(10);
 
@@ -30,12 +33,11 @@ const COORDINATOR: &str = "GroupCoordinator";
 
 const NO_COORDINATOR: &str = "the coordinator of the Kafka consumer group is unavailable, so the \
     consumer can neither join the group nor commit offsets; check that all brokers are running \
-    and reachable, and that every partition of the topic __consumer_offsets has a leader. If \
-    this lasts although the cluster is healthy, restart the consumer";
+    and reachable, and that every partition of the topic __consumer_offsets has a leader";
 
 /// Watches one group member. Only its polling thread uses this.
 pub(super) struct Outages {
-    health: Health,
+    pub(super) health: Health,
     state: Mutex<State>,
 }
 
@@ -50,6 +52,8 @@ struct State {
     uncommitted_for: Duration,
     /// Since when the member has been joining its group without having any partition.
     joining_since: Option<Instant>,
+    /// For how long the client has had no connection, although the brokers answer the inspector.
+    cut_off_for: Duration,
     retries: Retries,
     stalls: Stalls,
 }
@@ -62,15 +66,10 @@ struct Retries {
 }
 
 impl Outages {
-    pub(super) fn new(
-        settings: &Settings,
-        health: Health,
-        has_tried_new_client: Arc<AtomicBool>,
-    ) -> Self {
-        health.set_joining(true);
+    pub(super) fn new(settings: &Settings, health: Health) -> Self {
         Self {
             health,
-            state: Mutex::new(State::new(settings, has_tried_new_client)),
+            state: Mutex::new(State::new(settings)),
         }
     }
 
@@ -100,8 +99,9 @@ impl Outages {
         }
     }
 
-    pub(super) fn needs_new_client(&self) -> bool {
-        lock(&self.state).stalls.needs_new_client
+    /// Whether librdkafka has given up connecting, as it can after the only broker was frozen.
+    pub(super) fn is_cut_off(&self) -> bool {
+        lock(&self.state).cut_off_for >= LONGEST_RECONNECT
     }
 
     /// Returns the statistics that have arrived since the last call.
@@ -114,21 +114,31 @@ impl Outages {
         &self,
         statistics: &Statistics,
         assigned: &[Partition],
-        ends: Answer,
+        survey: &Survey,
         has_room: bool,
         halts: Option<String>,
     ) {
         let position_of = |partition: &Partition| {
             let facts = partition.facts(statistics)?;
-            Some((partition.clone(), facts.next_offset))
+            // A reset can put the offset beyond an open transaction, where fetches still end.
+            let position = match facts.ls_offset {
+                end @ 0.. => facts.next_offset.min(end),
+                _ => facts.next_offset,
+            };
+            Some((partition.clone(), position))
         };
         let mut state = lock(&self.state);
         let stall = state.stalls.observe(Sample {
             positions: assigned.iter().filter_map(position_of).collect(),
-            ends,
+            survey,
             has_room,
         });
         let group_problem = state.diagnose_group(statistics, assigned, Instant::now());
+        if survey.error.is_none() && statistics.brokers.values().all(|it| it.state != "UP") {
+            state.cut_off_for += SAMPLE_INTERVAL;
+        } else {
+            state.cut_off_for = Duration::ZERO;
+        }
 
         match group_problem.or(halts).or(stall) {
             Some(reason) => self.health.report(Problem::PartialOutage, reason),
@@ -142,7 +152,7 @@ impl Outages {
 }
 
 impl State {
-    fn new(settings: &Settings, has_tried_new_client: Arc<AtomicBool>) -> Self {
+    fn new(settings: &Settings) -> Self {
         Self {
             has_consumer_protocol: settings.has_consumer_protocol(),
             commit_interval: settings.commit_interval(),
@@ -150,8 +160,9 @@ impl State {
             commit_error: None,
             uncommitted_for: Duration::ZERO,
             joining_since: None,
+            cut_off_for: Duration::ZERO,
             retries: Retries::default(),
-            stalls: Stalls::new(settings.fetch_wait(), has_tried_new_client),
+            stalls: Stalls::new(settings.fetch_wait()),
         }
     }
 
@@ -265,10 +276,7 @@ mod tests {
     impl Member {
         fn healthy(protocol: &str) -> Self {
             Self {
-                state: State::new(
-                    &Settings::new([("group.protocol", protocol)]),
-                    Arc::default(),
-                ),
+                state: State::new(&Settings::new([("group.protocol", protocol)])),
                 group: ConsumerGroup {
                     state: "up".to_owned(),
                     join_state: "steady".to_owned(),
@@ -344,11 +352,8 @@ mod tests {
     #[test]
     fn a_member_is_starting_until_it_has_joined_and_keeps_working_through_a_rebalance() {
         let health = Health::default();
-        let outages = Outages::new(
-            &Settings::new([("group.id", "billing")]),
-            health.clone(),
-            Arc::default(),
-        );
+        let outages = Outages::new(&Settings::new([("group.id", "billing")]), health.clone());
+        health.set_joining(true);
         health.set_phase(Status::Working);
         assert_eq!(health.status(), Status::Starting);
 
@@ -363,7 +368,7 @@ mod tests {
                 cgrp: Some(group),
                 ..Statistics::default()
             };
-            outages.check(&statistics, &[], Ok(Default::default()), true, None);
+            outages.check(&statistics, &[], &Survey::empty(), true, None);
             assert_eq!(health.status(), expected, "{join_state}");
         }
     }

@@ -1,362 +1,138 @@
-//! Decides where a partition continues if its log contradicts the mark, or if librdkafka has left
-//! the position. No start is chosen that could skip a record or repeat forgotten work.
+//! Decides where a suspended partition continues, and tells the operator. No start is chosen that
+//! could skip a record unnoticed, or repeat forgotten work.
 
-use super::{
-    mark::{ANCHOR_AGE_MS, Mark},
-    unacknowledged::Partition,
-};
+use super::{cursor::Position, partition::Partition, settings::ResetPolicy, survey::Log};
 
-/// An inbox may have forgotten the records that are older than this.
-const MAX_REPEAT_AGE_MS: i64 = 24 * ANCHOR_AGE_MS;
-
-/// What the member knows about one partition.
+/// What the member knows about a partition whose position librdkafka cannot deliver.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Facts {
-    pub(super) position: i64,
-    /// The records from here to `position` were processed a moment ago, whatever their timestamps.
-    pub(super) checked_position: i64,
-    /// The offset that librdkafka went back to, or at which it gave up.
-    pub(super) suspected_cut: Option<i64>,
-    pub(super) mark: Option<Mark>,
+    pub(super) position: Position,
+    /// If the log has changed, then at this offset or earlier.
+    pub(super) cut: i64,
+    pub(super) may_retry: bool,
     pub(super) log: Log,
-    pub(super) now_ms: i64,
-    pub(super) starts_at_end: bool,
-}
-
-/// The log as it is now. Each `at_` field is its first offset at or after a time, or else its end.
-#[derive(Debug, Clone, Copy)]
-pub(super) struct Log {
-    pub(super) oldest: i64,
-    pub(super) end: i64,
-    /// At the time of the mark's anchor. Without a mark, an hour ago.
-    pub(super) at_anchor: i64,
-    pub(super) at_read: i64,
-    pub(super) at_seen: i64,
-    pub(super) first_from_future: Option<i64>,
+    pub(super) policy: ResetPolicy,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Decision {
+    /// Seek the position again, so that Kafka can name a cut.
+    Retry,
     SkipToOldest(i64),
     SkipToEnd(i64),
-    RewindTo(i64),
+    /// The offset is no longer in the log, and `auto.offset.reset` allows no other.
+    Refuse,
+    /// Read the log from its beginning if it is young, and otherwise halt with this cut.
+    StartOver(i64),
     /// The log has ended or changed at this offset, or earlier.
     HaltAt(i64),
 }
 
 /// The rules, in their order:
 ///
-/// 1. If the log has only lost its oldest records, `auto.offset.reset` decides.
-/// 2. Otherwise the start is the lowest of the position, the apparent cut, and one of these:
-///    - The anchor, if the log still has it. The apparent cut could be too late, because the
-///      records that follow a cut can be older than the mark, as when a producer retries them.
-///    - The offset of `read` instead, if it is intact and over an hour old, or if the group starts
-///      at the end, and so has never wanted the older records.
-///    - The beginning, if this may be another log. That is safe only if the log has no record
-///      before the anchor, then or now. Otherwise the partition halts.
-/// 3. The partition also halts if that start could repeat a record that is over a day old, or one
-///    whose age is unknown because its timestamp is in the future.
+/// 1. If the log has lost its oldest records, `auto.offset.reset` decides.
+/// 2. Kafka cannot verify a position without an epoch, so the log is treated as an unknown one.
+/// 3. Only a later leader can have cut the log. If the leader's epoch is lower than ours, or if it
+///    is ours and the log is too short, the broker has lost data, and the partition halts.
+/// 4. Otherwise a seek is tried. If that keeps leading to a contradiction, the partition halts.
 pub(super) fn decide(facts: &Facts) -> Decision {
-    let Facts {
-        position,
-        mark,
-        log,
-        ..
-    } = *facts;
-    let apparent_cut = mark.and_then(|mark| mark.apparent_cut(log.at_read, log.at_seen));
-    if apparent_cut.is_none() && position < log.oldest {
-        return if facts.starts_at_end {
-            Decision::SkipToEnd(log.end)
-        } else {
-            Decision::SkipToOldest(log.oldest)
+    let Facts { position, log, .. } = *facts;
+    if position.offset < log.oldest {
+        return match facts.policy {
+            ResetPolicy::Earliest => Decision::SkipToOldest(log.oldest),
+            ResetPolicy::Latest => Decision::SkipToEnd(log.end),
+            ResetPolicy::Error => Decision::Refuse,
         };
     }
 
-    // librdkafka also returns to the oldest record if it does not know where the log was cut.
-    let suspected_cut = facts.suspected_cut.filter(|cut| *cut > log.oldest);
-    let bounds = [apparent_cut, suspected_cut].into_iter().flatten();
-    let cut = bounds.fold(position.min(log.end), i64::min);
-    let was_read_over = |age_ms| mark.is_some_and(|mark| mark.read.time_ms < facts.now_ms - age_ms);
-
-    let sound_until = match mark {
-        Some(mark) if log.at_anchor == mark.anchor.max(log.oldest) => {
-            let has_all_read = log.at_read >= mark.read.offset;
-            if facts.starts_at_end || (has_all_read && was_read_over(ANCHOR_AGE_MS)) {
-                mark.read.offset
-            } else {
-                log.at_anchor
-            }
-        }
-        Some(mark) if mark.anchor <= log.oldest => log.oldest,
-        _ if log.at_anchor.min(position) <= log.oldest => log.oldest,
-        _ => return Decision::HaltAt(cut),
+    let cut = facts.cut.min(log.end);
+    let Some(epoch) = position.epoch else {
+        return Decision::StartOver(cut);
     };
-    let start = sound_until.min(cut).max(log.oldest);
-
-    let is_repeated = |offset: i64| start.max(offset) < facts.checked_position;
-    let repeats_old = start < cut && is_repeated(start) && was_read_over(MAX_REPEAT_AGE_MS);
-    if repeats_old || log.first_from_future.is_some_and(is_repeated) {
-        return Decision::HaltAt(cut);
+    match log.leader_epoch {
+        Some(leader) if leader < epoch.number => Decision::HaltAt(cut.min(epoch.since)),
+        Some(leader) if leader == epoch.number && log.end < position.offset => {
+            Decision::HaltAt(cut)
+        }
+        _ if facts.may_retry => Decision::Retry,
+        _ => Decision::HaltAt(cut),
     }
-    Decision::RewindTo(start)
 }
 
-impl Decision {
-    /// Tells the operator what has happened at the group's `position`, and what to do.
-    pub(super) fn describe(self, partition: &Partition, position: i64) -> String {
-        let outside = format!("the group's offset {position} is outside the log of {partition}");
-        let Partition { topic, number } = partition;
-        let reset = format!("--topic {topic}:{number} --reset-offsets --execute");
-        match self {
-            Self::SkipToOldest(start) => format!(
-                "{outside}. The consumer continues with the oldest record, at offset {start}. \
-                 Kafka has deleted records that were not processed yet, so raise the topic's \
-                 retention"
-            ),
-            Self::SkipToEnd(start) => format!(
-                "{outside}. The consumer skips to the end, at offset {start}, so the records that \
-                 the log still has are not processed. To process them, reset the group's offset, \
-                 and set auto.offset.reset to earliest"
-            ),
-            Self::RewindTo(start) => format!(
-                "the log of {partition} was cut or replaced, as by an unclean leader election or a \
-                 topic that was created again. The consumer continues from offset {start}, and \
-                 skips the records that the inbox still remembers"
-            ),
-            Self::HaltAt(cut) => format!(
-                "{partition} is halted, because any start could skip or repeat work: the group's \
-                 offset is {position}, but the log has ended or changed at offset {cut} or \
-                 earlier. Stop all members, and run kafka-consumer-groups.sh for the group with \
-                 one of two resets. `{reset} --to-offset {cut}` skips any earlier records that are \
-                 unprocessed, such as those of a topic that was created again. `{reset} \
-                 --to-earliest` repeats the work of all records that the inbox has forgotten"
-            ),
+/// The beginning of a warning that a partition does not continue at the group's offset.
+pub(super) fn outside_the_log(partition: &Partition, offset: i64) -> String {
+    format!("the group's offset {offset} is outside the log of {partition}")
+}
+
+pub(super) fn describe_rewind(partition: &Partition, start: i64) -> String {
+    format!(
+        "the log of {partition} was cut or replaced, as by an unclean leader election or a topic \
+         that was created again. The consumer continues from offset {start}, and skips the records \
+         that the inbox still remembers"
+    )
+}
+
+/// Says why a partition has halted at the group's `offset`, and what to do.
+pub(super) fn describe_halt(partition: &Partition, offset: i64, cut: i64) -> String {
+    // No log can contradict the offset 0, so only a new topic halts there.
+    let cause = match offset {
+        0 => {
+            "the topic was created again, and its first record is not from the last 24 hours".into()
         }
-    }
+        _ => format!(
+            "the group's offset is {offset}, but the log has ended or changed at offset {cut} or \
+             earlier"
+        ),
+    };
+    let Partition { topic, number } = partition;
+    let reset = format!("--topic {topic}:{number} --reset-offsets --execute");
+    format!(
+        "{partition} is halted, because any start could skip or repeat work: {cause}. Stop all \
+         members, and run kafka-consumer-groups.sh for the group with one of two resets. `{reset} \
+         --to-offset {cut}` skips any earlier records that are unprocessed, such as those of a \
+         topic that was created again. `{reset} --to-earliest` repeats the work of all records \
+         that the inbox has forgotten"
+    )
 }
 
 #[cfg(test)]
 mod tests {
-    use super::{super::mark::Fact, Decision::*, *};
+    use super::{super::cursor::Epoch, Decision::*, *};
 
-    const MINUTE: i64 = 60_000;
-    const NOW: i64 = 1_700_000_000_000;
-
-    /// Runs of records: how many there are, and their age in minutes.
-    type Records = &'static [(i64, i64)];
-
-    /// Records that the inbox has forgotten.
-    const OLD: (i64, i64) = (1_000, 30 * 24 * 60);
-    const DAYS_3: i64 = 3 * 24 * 60;
-
-    struct Case {
-        /// The log that the consumer has read and marked a minute ago.
-        before: Records,
-        after: Records,
-    }
-
-    fn first_offset(records: Records, time_ms: i64) -> i64 {
-        let older = records
-            .iter()
-            .take_while(|(_, age)| NOW - age * MINUTE < time_ms);
-        older.map(|(count, _)| count).sum()
-    }
-
-    impl Case {
-        fn facts(&self) -> Facts {
-            let fact = |time_ms| Fact {
-                time_ms,
-                offset: first_offset(self.before, time_ms),
-            };
-            let seen = fact(NOW - MINUTE);
-            let youngest = self.before.iter().map(|(_, age)| age).min().unwrap();
-            let read = fact((NOW - youngest * MINUTE + 1).min(seen.time_ms));
-            let anchor = fact(read.time_ms - ANCHOR_AGE_MS);
-            let position = first_offset(self.before, i64::MAX);
-            Facts {
-                position,
-                checked_position: position,
-                suspected_cut: None,
-                mark: Some(Mark {
-                    read,
-                    seen,
-                    anchor: anchor.offset,
-                }),
+    #[test]
+    fn a_partition_continues_only_where_kafka_or_the_reset_policy_says() {
+        type Change = fn(&mut Facts);
+        #[rustfmt::skip]
+        let cases: [(&str, Change, Decision); 10] = [
+            ("a later leader", |_| {}, Retry),
+            ("no seek helps", |it| it.may_retry = false, HaltAt(25)),
+            ("no epoch", |it| it.position.epoch = None, StartOver(25)),
+            ("no leader epoch", |it| it.log.leader_epoch = None, Retry),
+            ("an earlier leader", |it| it.log.leader_epoch = Some(2), HaltAt(20)),
+            ("our leader has less", |it| it.log.leader_epoch = Some(3), HaltAt(25)),
+            ("our leader has all", |it| (it.log.leader_epoch, it.log.end) = (Some(3), 30), Retry),
+            ("deleted", |it| it.log.oldest = 31, SkipToOldest(31)),
+            ("latest", |it| (it.log.oldest, it.log.end, it.policy) = (31, 40, ResetPolicy::Latest),
+                SkipToEnd(40)),
+            ("error", |it| (it.log.oldest, it.policy) = (31, ResetPolicy::Error), Refuse),
+        ];
+        for (name, change, expected) in cases {
+            let epoch = Some(Epoch {
+                number: 3,
+                since: 20,
+                previous: 1,
+            });
+            let mut facts = Facts {
+                position: Position { offset: 30, epoch },
+                cut: 30,
+                may_retry: true,
                 log: Log {
                     oldest: 0,
-                    end: first_offset(self.after, i64::MAX),
-                    at_anchor: first_offset(self.after, anchor.time_ms),
-                    at_read: first_offset(self.after, read.time_ms),
-                    at_seen: first_offset(self.after, seen.time_ms),
-                    first_from_future: Some(first_offset(self.after, NOW + 1))
-                        .filter(|offset| *offset < first_offset(self.after, i64::MAX)),
+                    end: 25,
+                    leader_epoch: Some(4),
                 },
-                now_ms: NOW,
-                starts_at_end: false,
-            }
-        }
-    }
-
-    const RECENT: Records = &[OLD, (50, 30), (50, 2)];
-    const CUT: Records = &[OLD, (50, 30)];
-
-    #[test]
-    fn a_log_is_read_again_from_where_it_is_sound_unless_that_could_skip_or_repeat_work() {
-        let cases: [(&str, Records, Records, Decision); 14] = [
-            ("cut", RECENT, CUT, RewindTo(1_000)),
-            (
-                "cut and refilled",
-                RECENT,
-                &[OLD, (50, 30), (99, 0)],
-                RewindTo(1_000),
-            ),
-            (
-                "cut before retries",
-                RECENT,
-                &[OLD, (20, 30), (40, 3)],
-                RewindTo(1_000),
-            ),
-            (
-                "lagging",
-                &[OLD, (100, 120)],
-                &[OLD, (200, 119)],
-                RewindTo(1_000),
-            ),
-            (
-                "lagging by days",
-                &[OLD, (100, DAYS_3)],
-                &[OLD, (50, DAYS_3)],
-                HaltAt(1_050),
-            ),
-            (
-                "only old records lost",
-                &[OLD, (100, DAYS_3)],
-                &[OLD],
-                RewindTo(1_000),
-            ),
-            (
-                "cut before the anchor",
-                RECENT,
-                &[(900, OLD.1)],
-                HaltAt(900),
-            ),
-            (
-                "dated ahead",
-                &[(100, 30), (900, -DAYS_3)],
-                &[(100, 30), (890, -DAYS_3)],
-                HaltAt(990),
-            ),
-            ("new topic", RECENT, &[(2_000, 0)], RewindTo(0)),
-            ("new and empty", RECENT, &[], RewindTo(0)),
-            ("new after an idle month", &[OLD], &[(5, 0)], RewindTo(0)),
-            (
-                "new with old records",
-                RECENT,
-                &[(1_010, DAYS_3), (5, 0)],
-                HaltAt(1_010),
-            ),
-            (
-                "a young one replaced",
-                &[(25, 2)],
-                &[(10, DAYS_3)],
-                RewindTo(0),
-            ),
-            (
-                "from the future",
-                &[(1, -60), OLD],
-                &[(1, -60), (900, OLD.1)],
-                HaltAt(901),
-            ),
-        ];
-        for (name, before, after, expected) in cases {
-            assert_eq!(decide(&Case { before, after }.facts()), expected, "{name}");
-        }
-    }
-
-    #[test]
-    fn the_position_the_settings_and_librdkafka_can_change_the_start() {
-        type Change = fn(&mut Facts);
-        let unmarked_tail: Change = |facts| facts.position += 100;
-        let cases: [(&str, Records, Records, Change, Decision); 10] = [
-            (
-                "backlog",
-                RECENT,
-                CUT,
-                |facts| facts.position = 7,
-                RewindTo(7),
-            ),
-            (
-                "latest",
-                RECENT,
-                CUT,
-                |facts| facts.starts_at_end = true,
-                RewindTo(1_050),
-            ),
-            (
-                "retention and a cut",
-                RECENT,
-                CUT,
-                |facts| {
-                    (facts.log.oldest, facts.log.at_anchor) = (1_020, 1_020);
-                },
-                RewindTo(1_020),
-            ),
-            (
-                "cut after the mark",
-                &[OLD],
-                &[OLD, (50, 0)],
-                unmarked_tail,
-                RewindTo(1_000),
-            ),
-            (
-                "exact cut",
-                RECENT,
-                RECENT,
-                |facts| facts.suspected_cut = Some(990),
-                RewindTo(990),
-            ),
-            (
-                "reset",
-                RECENT,
-                CUT,
-                |facts| facts.suspected_cut = Some(0),
-                RewindTo(1_000),
-            ),
-            (
-                "old backlog",
-                &[OLD],
-                &[(900, OLD.1)],
-                |facts| {
-                    (facts.checked_position, facts.position) = (0, 500);
-                },
-                RewindTo(0),
-            ),
-            (
-                "no mark",
-                RECENT,
-                CUT,
-                |facts| facts.mark = None,
-                HaltAt(1_050),
-            ),
-            (
-                "no mark, young log",
-                RECENT,
-                &[(5, 0)],
-                |facts| facts.mark = None,
-                RewindTo(0),
-            ),
-            (
-                "deleted",
-                RECENT,
-                RECENT,
-                |facts| {
-                    (facts.position, facts.log.oldest) = (7, 500);
-                },
-                SkipToOldest(500),
-            ),
-        ];
-        for (name, before, after, change, expected) in cases {
-            let mut facts = Case { before, after }.facts();
+                policy: ResetPolicy::Earliest,
+            };
             change(&mut facts);
             assert_eq!(decide(&facts), expected, "{name}");
         }

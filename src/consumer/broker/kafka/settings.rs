@@ -30,6 +30,14 @@ const QUEUE_LIMITS: [(&str, &str); 2] = [
     ("fetch.max.bytes", "52428800"),
 ];
 
+/// What `auto.offset.reset` says about a partition in which the group has no valid offset.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum ResetPolicy {
+    Earliest,
+    Latest,
+    Error,
+}
+
 /// The user's settings for librdkafka, on top of our defaults.
 #[derive(Clone)]
 pub(super) struct Settings(ClientConfig);
@@ -72,11 +80,14 @@ impl Settings {
         id.contains(['"', '\\']) || id.contains(char::is_control)
     }
 
-    /// Whether a partition without a committed position is read from its end.
-    pub(super) fn starts_at_end(&self) -> bool {
-        // librdkafka accepts three names for the end of a partition.
+    /// The creation of the other clients refuses a value that librdkafka does not know.
+    pub(super) fn reset_policy(&self) -> ResetPolicy {
         let reset = self.0.get("auto.offset.reset").unwrap_or_default();
-        matches!(reset.to_lowercase().as_str(), "latest" | "largest" | "end")
+        match reset.to_lowercase().as_str() {
+            "latest" | "largest" | "end" => ResetPolicy::Latest,
+            "error" => ResetPolicy::Error,
+            _ => ResetPolicy::Earliest,
+        }
     }
 
     /// Whether the group uses the protocol that came with Kafka 4.
@@ -110,6 +121,9 @@ impl Settings {
         // Make librdkafka commit only the offsets that we store, not those it has merely fetched.
         config.set("enable.auto.commit", "true");
         config.set("enable.auto.offset.store", "false");
+        // The source applies the user's policy. librdkafka's own reset can overrule a later seek,
+        // which shows only if it goes backwards. With `error`, it would not name the partition.
+        config.set("auto.offset.reset", "earliest");
         let interval_ms = SAMPLE_INTERVAL.as_millis().to_string();
         config.set("statistics.interval.ms", interval_ms);
         // librdkafka derives these sizes from each other, so a user who sets one decides them all.

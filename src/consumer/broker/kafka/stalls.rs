@@ -1,18 +1,11 @@
 //! Decides whether a member makes progress, by comparing its positions with the ends of its
 //! partitions. This shows an outage whatever its cause is, and even while connections stay open.
 
-use std::{
-    collections::{BTreeMap, HashMap},
-    sync::{
-        Arc,
-        atomic::{AtomicBool, Ordering},
-    },
-    time::Duration,
-};
+use std::{collections::BTreeMap, time::Duration};
 
-use rdkafka::error::{KafkaError, KafkaResult};
+use rdkafka::error::KafkaError;
 
-use super::{log_ends::Answer, unacknowledged::Partition};
+use super::{partition::Partition, survey::Survey};
 
 /// The time between two samples. Samples are counted instead of reading a clock, so that the time
 /// for which this process was suspended is not taken for an outage.
@@ -22,11 +15,11 @@ pub(super) const SAMPLE_INTERVAL: Duration = Duration::from_secs(1);
 pub(super) const PATIENCE: Duration = Duration::from_secs(10);
 
 /// What the member knows at one moment.
-pub(super) struct Sample {
+pub(super) struct Sample<'a> {
     /// The offset that librdkafka fetches next in each assigned partition. Unlike the offset after
     /// the last record, it is also right after a restart, after a reset and after compaction.
     pub(super) positions: Vec<(Partition, i64)>,
-    pub(super) ends: Answer,
+    pub(super) survey: &'a Survey,
     /// Whether the consumer has had room for every record since the previous sample.
     pub(super) has_room: bool,
 }
@@ -43,9 +36,6 @@ pub(super) struct Stalls {
     fetch_wait: Duration,
     unanswered_for: Duration,
     partitions: BTreeMap<Partition, Standstill>,
-    /// Whether a new client was tried, and has not helped yet. The clients of a source share this.
-    has_tried_new_client: Arc<AtomicBool>,
-    pub(super) needs_new_client: bool,
 }
 
 struct Standstill {
@@ -54,25 +44,21 @@ struct Standstill {
 }
 
 impl Stalls {
-    pub(super) fn new(fetch_wait: Duration, has_tried_new_client: Arc<AtomicBool>) -> Self {
+    pub(super) fn new(fetch_wait: Duration) -> Self {
         Self {
             fetch_wait,
             unanswered_for: Duration::ZERO,
             partitions: BTreeMap::new(),
-            has_tried_new_client,
-            needs_new_client: false,
         }
     }
 
     /// Takes the next sample, and describes the first problem that exists.
-    pub(super) fn observe(&mut self, sample: Sample) -> Option<String> {
-        let ends = match sample.ends {
-            Ok(ends) => ends,
-            Err(error) => {
-                self.unanswered_for += SAMPLE_INTERVAL;
-                return (self.unanswered_for >= PATIENCE).then(|| no_answer(&error));
-            }
-        };
+    pub(super) fn observe(&mut self, sample: Sample<'_>) -> Option<String> {
+        if let Some(error) = &sample.survey.error {
+            self.unanswered_for += SAMPLE_INTERVAL;
+            return (self.unanswered_for >= PATIENCE).then(|| no_answer(error));
+        }
+        let logs = &sample.survey.logs;
         self.unanswered_for = Duration::ZERO;
 
         let before = std::mem::take(&mut self.partitions);
@@ -80,55 +66,30 @@ impl Stalls {
             let so_far = before
                 .get(&partition)
                 .filter(|old| old.position == position);
-            let duration = match (so_far, ends.get(&partition)) {
+            let duration = match (so_far, logs.get(&partition)) {
                 (None, _) | (_, None) => Duration::ZERO,
-                (_, Some(Ok(end))) if *end == position => Duration::ZERO,
-                (Some(old), Some(Ok(_))) if !sample.has_room => old.duration,
+                (_, Some(Some(log))) if log.end == position => Duration::ZERO,
+                (Some(old), Some(Some(_))) if !sample.has_room => old.duration,
                 (Some(old), Some(_)) => old.duration + SAMPLE_INTERVAL,
             };
             self.partitions
                 .insert(partition, Standstill { position, duration });
         }
 
-        self.consider_new_client(&ends);
         self.partitions.iter().find_map(|(partition, standstill)| {
             let Standstill { position, duration } = *standstill;
-            match ends.get(partition)? {
-                Err(error) if duration >= PATIENCE => Some(no_leader(partition, error)),
-                Ok(end) if duration >= self.longest_fetch() => {
-                    Some(not_fetched(partition, position, *end))
+            match logs.get(partition)? {
+                None if duration >= PATIENCE => Some(no_leader(partition)),
+                Some(log) if duration >= self.longest_fetch() => {
+                    Some(not_fetched(partition, position, log.end))
                 }
-                Ok(_) | Err(_) => None,
+                Some(_) | None => None,
             }
         })
     }
 
     fn longest_fetch(&self) -> Duration {
         PATIENCE + 2 * self.fetch_wait
-    }
-
-    /// librdkafka never fetches from a new topic whose leader epoch is lower than one that it has
-    /// seen. At the beginning of a log, a new client can skip nothing, so one is tried once.
-    fn consider_new_client(&mut self, ends: &HashMap<Partition, KafkaResult<i64>>) {
-        let may_have_records = |partition| !matches!(ends.get(partition), Some(Ok(0) | Err(_)));
-        let longest_wait = self
-            .partitions
-            .iter()
-            .filter(|(partition, it)| it.position <= 0 && may_have_records(*partition))
-            .map(|(_, it)| it.duration)
-            .max();
-
-        if longest_wait >= Some(self.longest_fetch()) {
-            if !self.has_tried_new_client.swap(true, Ordering::Relaxed) {
-                tracing::warn!(
-                    "nothing arrives from the beginning of a Kafka partition, as can happen after \
-                     a topic was created again, so the consumer replaces its client"
-                );
-                self.needs_new_client = true;
-            }
-        } else if longest_wait.is_none() && !self.partitions.is_empty() {
-            self.has_tried_new_client.store(false, Ordering::Relaxed);
-        }
     }
 }
 
@@ -140,10 +101,10 @@ fn no_answer(error: &KafkaError) -> String {
     )
 }
 
-fn no_leader(partition: &Partition, error: &KafkaError) -> String {
+fn no_leader(partition: &Partition) -> String {
     format!(
         "{partition} has no reachable leader, so its records cannot be fetched; check that the \
-         brokers with its replicas are running and reachable. The last error was: {error}"
+         brokers with its replicas are running and reachable"
     )
 }
 
@@ -153,31 +114,31 @@ fn not_fetched(partition: &Partition, position: i64, end: i64) -> String {
          the partition ends at offset {end}. Check the network, whether a quota throttles the \
          consumer, and whether the partition's leader responds. Only if the topic was deleted and \
          created again, stop all consumers of the group and reset its offsets to the earliest, \
-         because a restart alone can skip records that have old timestamps. A reset delivers the \
-         whole topic again, so records that the inbox no longer remembers are processed twice"
+         because a restart alone can skip records. A reset delivers the whole topic again, so \
+         records that the inbox no longer remembers are processed twice"
     )
 }
 
 #[cfg(test)]
 mod tests {
-    use rdkafka::error::RDKafkaErrorCode as Code;
+    use rdkafka::error::{KafkaResult, RDKafkaErrorCode as Code};
 
-    use super::*;
+    use super::{super::survey::Log, *};
 
     /// A member with one partition, two of whose fetches can take five seconds.
     struct Member {
         stalls: Stalls,
         position: i64,
-        end: KafkaResult<KafkaResult<i64>>,
+        end: KafkaResult<Option<i64>>,
         has_room: bool,
     }
 
     impl Member {
         fn at(position: i64, end: i64) -> Self {
             let mut member = Self {
-                stalls: Stalls::new(Duration::from_millis(2_500), Arc::default()),
+                stalls: Stalls::new(Duration::from_millis(2_500)),
                 position,
-                end: Ok(Ok(end)),
+                end: Ok(Some(end)),
                 has_room: true,
             };
             assert_eq!(member.after(1), None);
@@ -190,11 +151,20 @@ mod tests {
                 topic: "orders".to_owned(),
                 number: 2,
             };
+            let log = |end| Log {
+                oldest: 0,
+                end,
+                leader_epoch: None,
+            };
+            let mut survey = Survey::empty();
+            match &self.end {
+                Ok(end) => survey.logs = [(partition.clone(), end.map(log))].into(),
+                Err(error) => survey.error = Some(error.clone()),
+            }
             let observe = |_| {
-                let end = self.end.clone();
                 self.stalls.observe(Sample {
                     positions: vec![(partition.clone(), self.position)],
-                    ends: end.map(|end| [(partition.clone(), end)].into()),
+                    survey: &survey,
                     has_room: self.has_room,
                 })
             };
@@ -225,21 +195,10 @@ mod tests {
     }
 
     #[test]
-    fn a_new_client_is_tried_only_at_the_beginning_and_again_only_after_it_has_helped() {
-        let mut member = Member::at(25, 35);
-        for (position, expected) in [(25, false), (0, true), (0, false), (35, false), (0, true)] {
-            member.position = position;
-            member.after(16);
-            let needs_new_client = std::mem::take(&mut member.stalls.needs_new_client);
-            assert_eq!(needs_new_client, expected, "{position}");
-        }
-    }
-
-    #[test]
     fn the_time_at_the_end_of_a_partition_does_not_count() {
         let mut member = Member::at(25, 25);
         assert_eq!(member.after(1_000), None);
-        member.end = Ok(Ok(26));
+        member.end = Ok(Some(26));
         assert_eq!(member.after(14), None);
     }
 
@@ -259,10 +218,10 @@ mod tests {
 
     #[test]
     fn a_silent_broker_and_a_missing_leader_are_reported_even_without_room() {
-        let error = |code| KafkaError::MetadataFetch(code);
+        let timeout = KafkaError::MetadataFetch(Code::OperationTimedOut);
         for (end, cause) in [
-            (Err(error(Code::OperationTimedOut)), "does not answer"),
-            (Ok(Err(error(Code::LeaderNotAvailable))), "reachable leader"),
+            (Err(timeout), "does not answer"),
+            (Ok(None), "reachable leader"),
         ] {
             let mut member = Member::at(25, 25);
             member.has_room = false;
@@ -270,7 +229,7 @@ mod tests {
             assert_eq!(member.after(9), None);
             assert!(member.after(1).unwrap().contains(cause));
 
-            member.end = Ok(Ok(25));
+            member.end = Ok(Some(25));
             assert_eq!(member.after(1), None);
         }
     }

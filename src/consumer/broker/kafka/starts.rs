@@ -1,99 +1,92 @@
 //! Decides where a member starts in the partitions that it is assigned:
 //!
-//! 1. At the group's offset, unless the check of the log moves or halts the partition.
-//! 2. Without such an offset, where `auto.offset.reset` says. The end is committed at once, or the
-//!    next owner would start at a later end, and skip the records in between.
+//! 1. At the group's offset, unless the partition is halted or its topic was created again.
+//! 2. Without such an offset, where `auto.offset.reset` says.
 
-use std::{collections::HashMap, time::Duration};
+use std::time::Duration;
 
-use rdkafka::{
-    Offset, TopicPartitionList,
-    consumer::{BaseConsumer, Consumer, ConsumerContext},
-    error::KafkaResult,
-};
+use rdkafka::{Offset, TopicPartitionList, consumer::Consumer, error::KafkaResult};
 
 use super::{
-    bookmarks::{Bookmark, State},
-    log_checks,
-    log_ends::{self, Inspector, REQUEST_TIMEOUT},
-    rewinds::Decision,
-    settings::Settings,
-    unacknowledged::Partition,
+    bookmarks::{Bookmark, Bookmarks},
+    group::{Client, Ending},
+    metadata::{self, Commit},
+    partition::Partition,
+    settings::ResetPolicy,
+    survey::Survey,
 };
+use crate::consumer::lock;
 
 const COORDINATOR_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Returns the bookmarks of these partitions, and writes their starts into `assigned`, which
 /// librdkafka is about to apply. Fails if the group's offsets cannot be read.
-pub(super) fn choose<C: ConsumerContext>(
-    client: &BaseConsumer<C>,
-    inspector: &Inspector,
-    settings: &Settings,
-    assigned: &TopicPartitionList,
-) -> KafkaResult<HashMap<Partition, Bookmark>> {
-    let mut bookmarks = HashMap::new();
+pub(super) fn choose(client: &Client, assigned: &TopicPartitionList) -> KafkaResult<Bookmarks> {
+    let group = client.context();
+    let policy = group.settings.reset_policy();
+    // The survey comes first, so that an old topic's offset never gets the id of a new topic.
+    let partitions = assigned.elements().iter().map(Partition::of).collect();
+    let survey = Survey::take(&group.inspector.get(), &group.topics, partitions);
+    group.learn_topic_ids(&survey);
     let commits = client.committed_offsets(assigned.clone(), COORDINATOR_TIMEOUT)?;
+    // A member has received the cluster's id before it joins, if the cluster has one.
+    let cluster_id = client.client().fetch_cluster_id(Duration::ZERO);
+
+    let mut bookmarks = Bookmarks::new();
     for commit in commits.elements() {
         // After an error the offset is invalid too, although the group may have a position.
         commit.error()?;
         let partition = Partition::of(&commit);
-        let bookmark = match commit.offset() {
-            Offset::Offset(offset) => Bookmark::committed(offset, commit.metadata()),
-            _ => Bookmark::default(),
+        let place = metadata::place_of(cluster_id.as_deref().unwrap_or(""), &partition.topic);
+        let committed = match commit.offset() {
+            Offset::Offset(offset) => Some(Commit::read(offset, commit.metadata(), place)),
+            _ => None,
         };
-        if let (State::Halted { cut }, Some(position)) = (bookmark.state, bookmark.position) {
-            tracing::warn!("{}", Decision::HaltAt(cut).describe(&partition, position));
+
+        let mut bookmark = Bookmark::new(partition.clone(), place, survey.asked_at);
+        match committed {
+            Some(commit) => bookmark.resume(commit),
+            None => {
+                let first_id = lock(&group.topic_ids).first(&partition.topic);
+                bookmark.begin(first_id, policy);
+                // A topic that was created again is read from its beginning under any policy.
+                if survey
+                    .topic_id(&partition.topic)
+                    .is_none_or(|id| Some(id) == first_id)
+                {
+                    report_missing_offset(client, &partition, &survey);
+                }
+            }
+        }
+        // A move needs no new client here, because librdkafka has not started yet.
+        if let Some(ending @ Ending::NoValidOffset(_)) = bookmark.compare(&survey, policy) {
+            group.end(ending);
+        }
+
+        if let Some(mut element) = assigned.find_partition(&partition.topic, partition.number) {
+            element.set_offset(bookmark.start())?;
         }
         bookmarks.insert(partition, bookmark);
-    }
-    warn_where_missing(inspector, settings, &bookmarks);
-
-    let mut bookmarks = log_checks::check_alone(inspector, settings, bookmarks, REQUEST_TIMEOUT);
-    for (partition, bookmark) in &mut bookmarks {
-        let start = match bookmark.state {
-            // Nothing is read there, and a position outside the log could end the run.
-            State::Halted { .. } => Some(Offset::End),
-            _ => bookmark.position.map(Offset::Offset),
-        };
-        if let Some(start) = start
-            && let Some(mut element) = assigned.find_partition(&partition.topic, partition.number)
-        {
-            element.set_offset(start)?;
-        }
-        if bookmark.state == State::Moved {
-            bookmark.state = State::Reading;
-        }
     }
     Ok(bookmarks)
 }
 
-/// Warns about the records that a group without an offset misses.
-fn warn_where_missing(
-    inspector: &Inspector,
-    settings: &Settings,
-    bookmarks: &HashMap<Partition, Bookmark>,
-) {
-    let is_missing = |partition: &&Partition| bookmarks[*partition].position.is_none();
-    let missing = bookmarks.keys().filter(is_missing);
-    if settings.starts_at_end() {
-        for partition in missing {
-            tracing::warn!(
-                "the consumer group has no offset in {partition}, and starts at its end because \
-                 auto.offset.reset is latest; earlier records are not processed"
-            );
-        }
-        return;
-    }
-
-    let beginnings = log_ends::ask(inspector, missing, Offset::Beginning, REQUEST_TIMEOUT);
-    for (partition, oldest) in beginnings.unwrap_or_default() {
-        if let Ok(offset @ 1..) = oldest {
-            tracing::warn!(
-                offset,
-                "the consumer group has no offset in {partition}, and Kafka has already deleted \
-                 the records before the offset shown in this log line. Unless the group is new, \
-                 its offsets have expired, and it may have missed some of those records"
-            );
-        }
+/// Warns about the records that a group without an offset misses, or ends the run.
+fn report_missing_offset(client: &Client, partition: &Partition, survey: &Survey) {
+    let group = client.context();
+    let missing = format!("the consumer group has no offset in {partition}");
+    match (group.settings.reset_policy(), survey.log(partition)) {
+        (ResetPolicy::Error, _) => group.end(Ending::NoValidOffset(missing)),
+        (ResetPolicy::Latest, _) => tracing::warn!(
+            "{missing}, and starts at its end because auto.offset.reset is latest; earlier records \
+             are not processed"
+        ),
+        (ResetPolicy::Earliest, Some(log)) if log.oldest > 0 => tracing::warn!(
+            offset = log.oldest,
+            "{missing}, and Kafka has already deleted the records before the offset shown in this \
+             log line. Unless the group is new, its offsets have expired, and it may have missed \
+             some of those records"
+        ),
+        (ResetPolicy::Earliest, _) => {}
     }
 }

@@ -10,7 +10,7 @@ use rdkafka::{
 };
 use tokio::runtime::Handle;
 
-use super::log_ends::{Inspector, Silent};
+use super::survey::{Inspector, Silent};
 use crate::consumer::{BoxError, broker::source::SourceError};
 
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
