@@ -4,16 +4,19 @@
 mod backpressure;
 mod child;
 mod cluster;
+mod commits;
 mod dead_letters;
 mod example;
 mod forgotten;
 mod group;
 mod harmless;
 mod node;
+mod other_brokers;
 mod other_languages;
 mod outages;
 mod positions;
 mod records;
+mod relay;
 mod replaced_logs;
 mod settings;
 mod story;
@@ -382,6 +385,13 @@ impl Kafka {
     async fn committed(&self, partition: usize, offset: u64) {
         let is_committed = async || (self.positions().await[partition]? == offset).then_some(());
         eventually(&format!("a commit of offset {offset}"), is_committed).await;
+    }
+
+    /// Gives the user `billing` a permission, in the words of `kafka-acls.sh`.
+    async fn grant(&self, permission: &str) {
+        let address = self.address();
+        let grant = format!("--bootstrap-server {address} --add --allow-principal User:billing");
+        node::tool("AclCommand", &format!("{grant} {permission}")).await;
     }
 
     /// Runs `kafka-consumer-groups.sh --reset-offsets`. `partitions` is empty, or such as `:0`.

@@ -18,6 +18,10 @@ impl Child {
         for (name, value) in broker.config.config_map() {
             arguments.push(format!("{name}={value}"));
         }
+        // `config_map` hides it.
+        if let Some(password) = broker.config.get("sasl.password") {
+            arguments.push(format!("sasl.password={password}"));
+        }
         Self::start(PROGRAMS.join("kafka_member"), &arguments, broker, database)
     }
 

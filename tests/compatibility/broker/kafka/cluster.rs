@@ -1,13 +1,12 @@
 //! Tests that need three brokers. `tests/all` runs them, and CI does not.
 
+mod elections;
+
 use std::collections::BTreeSet;
 
 use rand::{RngExt, SeedableRng, rngs::StdRng};
 
-use super::{
-    replaced_logs::{REWIND, first_offset, in_minutes},
-    *,
-};
+use super::*;
 use crate::support::{scenario::Scenario, seed};
 
 /// Topics that have a replica on each of these brokers.
@@ -159,104 +158,6 @@ async fn brokers_and_members_are_killed_across_a_midnight_while_duplicates_arriv
     for protocol in PROTOCOLS {
         storm(&mut nodes, protocol).await;
     }
-}
-
-#[tokio::test(flavor = "multi_thread")]
-#[ignore = "three brokers"]
-async fn a_rolling_restart_causes_no_lasting_pause() {
-    let (_controller, mut nodes) = Node::cluster();
-    let mut groups = Vec::new();
-    for protocol in PROTOCOLS {
-        let (mut broker, database) = (start_on(&nodes).await, prepared().await);
-        broker.use_protocol(protocol);
-        let member = Child::member(&broker, &database);
-        broker.publish(&numbered(0..30, 30)).await;
-        broker.drained().await;
-        groups.push((broker, database, member));
-    }
-
-    for node in &mut nodes {
-        node.stop();
-        node.start();
-        for (broker, ..) in &groups {
-            in_sync(broker).await;
-        }
-    }
-
-    sleep(harmless::DETECTION_TIME).await;
-    for (broker, database, member) in &groups {
-        member.reports("Working").await;
-        broker.publish(&numbered(30..60, 30)).await;
-        broker.drained().await;
-        assert_worked_once_in_order(database, 60).await;
-        assert!(!member.output().contains(REWIND));
-    }
-}
-
-/// A partition that the brokers 0 and 1 hold, and whose leader may be elected uncleanly.
-async fn start_unclean(nodes: &[Node; 3], records: usize) -> Kafka {
-    let mut broker = Kafka::new(format!("127.0.0.1:{}", nodes[2].port));
-    broker.config.set("session.timeout.ms", "300000");
-    broker.create_topic(DEAD_LETTERS, 1, 3).await;
-    let replication = TopicReplication::Variable(&[&[0, 1]]);
-    broker.create_topic_with(QUEUE, 1, replication).await;
-    let unclean = [
-        ("unclean.leader.election.enable", "true"),
-        ("min.insync.replicas", "1"),
-    ];
-    broker.configure(QUEUE, &unclean).await;
-    // A rewind goes back to the records of the last hour.
-    broker.send_stamped(0..records, in_minutes(-120)).await;
-    broker.commit(&[(0, 0)]).await;
-    broker
-}
-
-#[tokio::test(flavor = "multi_thread")]
-#[ignore = "three brokers"]
-async fn after_an_unclean_election_each_group_continues_where_its_log_is_sound() {
-    let (_controller, mut nodes) = Node::cluster();
-    let backlog = start_unclean(&nodes, 5_000).await;
-    let refilled = start_unclean(&nodes, 100).await;
-    let shorter = start_unclean(&nodes, 100).await;
-
-    // Only the leader gets the next 30 records of each topic, and two of the groups process them.
-    nodes[1].stop();
-    backlog.send_stamped(5_000..5_030, in_minutes(0)).await;
-    for broker in [&refilled, &shorter] {
-        broker.send_stamped(100..130, in_minutes(0)).await;
-        let database = prepared().await;
-        let member = Child::member(broker, &database);
-        broker.committed(0, 130).await;
-        member.terminate().await;
-    }
-
-    let (database, elected) = (prepared().await, CancellationToken::new());
-    let slow = consumer(&database.pool).with_batches(100, Duration::from_millis(10));
-    let health = slow.health();
-    let handler = async |transaction, delivery| {
-        elected.cancelled().await;
-        work(transaction, delivery).await
-    };
-    let script = async {
-        let is_full = async || (health.waiting().messages >= 1_000).then_some(());
-        eventually("a full prefetch", is_full).await;
-        tokio::task::block_in_place(|| {
-            nodes[0].stop();
-            nodes[1].start();
-        });
-        refilled.send_stamped(130..190, in_minutes(0)).await;
-        shorter.send_stamped(130..140, in_minutes(0)).await;
-        backlog.send_stamped(5_030..5_031, in_minutes(0)).await;
-        let starts = [first_offset(&refilled).await, first_offset(&shorter).await];
-        println!("the stopped groups start at {starts:?}");
-
-        elected.cancel();
-        worked(&database, 5_001).await;
-        assert_eq!(starts, [Some(100); 2]);
-    };
-    let source = backlog.source().await;
-    slow.run(source, script, handler).await.unwrap();
-    assert_eq!(count_warnings(&["outside the log", &shorter.prefix]), 0);
 }
 
 #[tokio::test(flavor = "multi_thread")]

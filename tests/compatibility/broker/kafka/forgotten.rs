@@ -6,7 +6,8 @@ use std::{fs, path::PathBuf};
 use rdkafka::admin::NewPartitions;
 
 use super::{
-    replaced_logs::{REWIND, commit_with, in_minutes, metadata},
+    commits::{commit_with, metadata},
+    replaced_logs::{REWIND, in_minutes},
     *,
 };
 
@@ -41,21 +42,27 @@ async fn assert_worked_once(database: &Database, last_id: usize, count: usize) {
     assert_worked_once_in_order(database, count).await;
 }
 
-/// A size that the log of partition 0 once had.
+/// A size that the log of a partition once had.
 pub(super) struct Cut {
     log: PathBuf,
     bytes: u64,
 }
 
 impl Cut {
+    /// The present size of partition 0.
     pub(super) fn at_end(node: &Node, broker: &Kafka) -> Self {
-        let log = node::log_file(node.folder.path(), &broker.topic(QUEUE), 0);
+        Self::of_partition(node, broker, 0)
+    }
+
+    pub(super) fn of_partition(node: &Node, broker: &Kafka, partition: i32) -> Self {
+        let log = node::log_file(node.folder.path(), &broker.topic(QUEUE), partition);
         let bytes = fs::metadata(&log).unwrap().len();
         Self { log, bytes }
     }
 }
 
-/// To a client, this looks like the election of a replica that lacks the later records.
+/// To a client, this looks like the election of a replica that lacks the later records. The
+/// restart raises the leader epoch.
 pub(super) fn elect_uncleanly<'a>(node: &mut Node, cuts: impl IntoIterator<Item = &'a Cut>) {
     node.kill();
     for Cut { log, bytes } in cuts {
@@ -175,15 +182,17 @@ async fn without_a_reset_policy_an_offset_beyond_the_end_ends_the_run_and_is_sti
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_log_that_retention_has_emptied_is_marked_too() {
-    let (emptied, replaced) = (start().await, start().await);
-    let database = forgotten_records(&emptied).await;
-    emptied.delete_records(0, 1_000).await;
-    consume_until(&emptied, &database, 1_000).await;
+async fn a_foreign_offset_at_the_end_of_an_empty_log_gets_an_epoch_and_an_id() {
+    let broker = start().await;
+    let database = forgotten_records(&broker).await;
+    broker.delete_records(0, 1_000).await;
+    consume_until(&broker, &database, 1_000).await;
 
-    replaced.send_stamped(0..1_001, in_minutes(0)).await;
-    commit_with(&replaced, 1_000, &metadata(&emptied).await).await;
-    assert_eq!(replaced_logs::first_offset(&replaced).await, Some(0));
+    let metadata = metadata(&broker).await;
+    assert!(
+        metadata.contains(" topic=") && metadata.contains(" epoch=0 "),
+        "{metadata}"
+    );
 }
 
 #[tokio::test(flavor = "multi_thread")]

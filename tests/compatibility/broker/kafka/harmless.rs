@@ -37,7 +37,7 @@ async fn causes_no_pause(broker: &Kafka, database: &Database, has_arrived: impl 
 async fn logs_without_a_record_to_fetch_cause_no_pause() {
     let check = async |reset| {
         let (mut broker, database) = (Kafka::new(SHARED.address()), prepared().await);
-        broker.create_topic(QUEUE, 7, 1).await;
+        broker.create_topic(QUEUE, 8, 1).await;
         broker.create_topic(DEAD_LETTERS, 1, 1).await;
         broker.config.set("auto.offset.reset", reset);
         // Partition 0 stays empty, and the group has no offset in partition 6.
@@ -50,11 +50,13 @@ async fn logs_without_a_record_to_fetch_cause_no_pause() {
             (3, 1),     // before the start
             (4, 1),     // before a log that is deleted whole
             (5, 5),     // at a producer's open transaction
+            (7, 8),     // beyond one, as after a reset to the latest offset
         ];
         broker.commit(&offsets).await;
         broker.delete_records(3, 3).await;
         broker.delete_records(4, 5).await;
         let _open = broker.send_in_transaction(5, 5..10).await;
+        let _another = broker.send_in_transaction(7, 0..8).await;
 
         let has_reset = ["is outside the log", &broker.prefix];
         causes_no_pause(&broker, &database, warned(&has_reset)).await;

@@ -11,17 +11,21 @@ use tempfile::TempDir;
 
 use crate::support::{Process, free_port, succeeded};
 
-const JARS: &str = "/var/tmp/inboxd-kafka/*";
+/// The jars of the versions. Only a weekly test uses the oldest.
+pub(super) const NEWEST: &str = "/var/tmp/inboxd-kafka/*";
+pub(super) const OLDEST: &str = "/var/tmp/inboxd-kafka-3.9/*";
+
 const CLUSTER_ID: &str = "aW5ib3hkLXRlc3RzLTAwMQ";
 
-/// The password of the SCRAM user `billing`.
+/// The password of the user `billing`.
 pub(super) const PASSWORD: &str = "right";
 
 /// Small sizes and short waits. Later settings override these.
 const USUAL_SETTINGS: &str = "
 log.dirs=data
 controller.listener.names=CONTROLLER
-listener.security.protocol.map=CONTROLLER:PLAINTEXT,PLAINTEXT:PLAINTEXT,SASL_SSL:SASL_SSL,SSL:SSL
+listener.security.protocol.map=CONTROLLER:PLAINTEXT,PLAINTEXT:PLAINTEXT,\
+    SASL_PLAINTEXT:SASL_PLAINTEXT,SASL_SSL:SASL_SSL,SSL:SSL
 auto.create.topics.enable=false
 offsets.topic.num.partitions=1
 offsets.topic.replication.factor=1
@@ -41,9 +45,12 @@ log.retention.check.interval.ms=15000
 ";
 
 /// Clients without a login may do everything, and the others only what an ACL allows.
-const SECURITY_SETTINGS: &str = "
+const ACL_SETTINGS: &str = "
 authorizer.class.name=org.apache.kafka.metadata.authorizer.StandardAuthorizer
 super.users=User:ANONYMOUS;User:CN=trusted
+";
+
+const TLS_SETTINGS: &str = "
 sasl.enabled.mechanisms=SCRAM-SHA-512
 listener.name.sasl_ssl.scram-sha-512.sasl.jaas.config=\\
     org.apache.kafka.common.security.scram.ScramLoginModule required;
@@ -93,7 +100,11 @@ impl Shared {
     fn start() -> Self {
         let [port, scram_port, tls_port] = [(); 3].map(|()| free_port());
         let secure = format!(",SASL_SSL://127.0.0.1:{scram_port},SSL://127.0.0.1:{tls_port}");
-        let node = Node::configure(port, &(single_node(port, &secure) + SECURITY_SETTINGS));
+        let node = Node::configure(
+            NEWEST,
+            port,
+            &(single_node(port, &secure) + ACL_SETTINGS + TLS_SETTINGS),
+        );
         let mut bash = Command::new("bash");
         bash.args(["-euo", "pipefail", "-c", CERTIFICATES]);
         succeeded(bash.current_dir(&node.folder).output().unwrap());
@@ -112,6 +123,9 @@ impl Shared {
 /// A broker or a controller that a test can freeze, kill and start again.
 pub(super) struct Node {
     pub(super) port: u16,
+    /// Where a broker of a cluster listens for a login with SASL/PLAIN.
+    pub(super) login_port: u16,
+    jars: &'static str,
     process: Option<Process>,
     pub(super) folder: TempDir,
 }
@@ -120,50 +134,80 @@ impl Node {
     /// Starts a broker that is its own controller.
     pub(super) fn single(further_settings: &str) -> Self {
         let port = free_port();
-        let mut node = Self::configure(port, &(single_node(port, "") + further_settings));
+        let mut node = Self::configure(NEWEST, port, &(single_node(port, "") + further_settings));
         node.start();
         node
     }
 
     /// Starts a controller, and returns it with three brokers. Their ids are 0, 1 and 2.
     pub(super) fn cluster() -> (Self, [Self; 3]) {
+        Self::cluster_of(NEWEST, [""; 3])
+    }
+
+    /// The same for a version, with further settings for each broker. Its rack is its id.
+    pub(super) fn cluster_of(jars: &'static str, further: [&str; 3]) -> (Self, [Self; 3]) {
         let controller_port = free_port();
-        let start = |id: i32, role: &str, listener: &str, port: u16| {
+        let start = |id: usize, port: u16, own_settings: &str| {
             let settings = format!(
-                "node.id={id}
-                process.roles={role}
-                listeners={listener}://127.0.0.1:{port}
+                "{ACL_SETTINGS}
+                node.id={id}
                 controller.quorum.voters=9@127.0.0.1:{controller_port}
                 offsets.topic.replication.factor=3
-                min.insync.replicas=2"
+                transaction.state.log.replication.factor=3
+                min.insync.replicas=2
+                {own_settings}"
             );
-            let mut node = Self::configure(port, &settings);
+            let mut node = Self::configure(jars, port, &settings);
             node.start();
             node
         };
-        let controller = start(9, "controller", "CONTROLLER", controller_port);
-        let brokers = [0, 1, 2].map(|id| start(id, "broker", "PLAINTEXT", free_port()));
-        (controller, brokers)
+        let start_broker = |id: usize| {
+            let (port, login_port) = (free_port(), free_port());
+            let settings = format!(
+                "process.roles=broker
+                listeners=PLAINTEXT://127.0.0.1:{port},SASL_PLAINTEXT://127.0.0.1:{login_port}
+                sasl.enabled.mechanisms=PLAIN
+                listener.name.sasl_plaintext.plain.sasl.jaas.config=\
+                    org.apache.kafka.common.security.plain.PlainLoginModule required \
+                    user_billing=\"{PASSWORD}\";
+                broker.rack={id}
+                replica.selector.class=org.apache.kafka.common.replica.RackAwareReplicaSelector
+                {}",
+                further[id]
+            );
+            Self {
+                login_port,
+                ..start(id, port, &settings)
+            }
+        };
+        let settings =
+            format!("process.roles=controller\nlisteners=CONTROLLER://127.0.0.1:{controller_port}");
+        (
+            start(9, controller_port, &settings),
+            [0, 1, 2].map(start_broker),
+        )
     }
 
-    fn configure(port: u16, settings: &str) -> Self {
+    fn configure(jars: &'static str, port: u16, settings: &str) -> Self {
         let folder = tempfile::tempdir().unwrap();
         let settings = format!("{USUAL_SETTINGS}{settings}");
         fs::write(folder.path().join("server.properties"), settings).unwrap();
         let user = format!("SCRAM-SHA-512=[name=billing,password={PASSWORD}]");
-        let mut format = java("kafka.tools.StorageTool");
+        let mut format = java(jars, "kafka.tools.StorageTool");
         format.args(["format", "--config", "server.properties"]);
         format.args(["--cluster-id", CLUSTER_ID, "--add-scram", &user]);
         succeeded(format.current_dir(&folder).output().unwrap());
         Self {
             port,
+            login_port: 0,
+            jars,
             process: None,
             folder,
         }
     }
 
     fn command(&self) -> Command {
-        let mut command = java("kafka.Kafka");
+        let mut command = java(self.jars, "kafka.Kafka");
         command.arg("server.properties").current_dir(&self.folder);
         command
     }
@@ -207,17 +251,17 @@ pub(super) fn log_file(folder: &Path, topic: &str, partition: i32) -> PathBuf {
 
 /// Runs a tool, such as `AclCommand` for `kafka-acls.sh`, and returns its output.
 pub(super) async fn tool(class: &str, arguments: &str) -> String {
-    let mut command = java(&format!("org.apache.kafka.tools.{class}"));
+    let mut command = java(NEWEST, &format!("org.apache.kafka.tools.{class}"));
     command.args(arguments.split_whitespace());
     let output = tokio::process::Command::from(command).output().await;
     succeeded(output.unwrap())
 }
 
-fn java(class: &str) -> Command {
+fn java(jars: &str, class: &str) -> Command {
     let mut java = Command::new("java");
     // The quick compiler alone starts in half the CPU time.
     java.args(["-Xmx400m", "-XX:+UseSerialGC", "-XX:TieredStopAtLevel=1"]);
     java.arg("-Dorg.slf4j.simpleLogger.defaultLogLevel=error");
-    java.args(["-cp", JARS, class]);
+    java.args(["-cp", jars, class]);
     java
 }

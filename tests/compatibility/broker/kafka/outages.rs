@@ -7,7 +7,8 @@ use rdkafka::{
 use tokio::sync::Barrier;
 
 use super::{
-    replaced_logs::{commit_with, in_minutes, member_at_25},
+    commits::{OTHER_TOPIC, commit_with, format_4},
+    replaced_logs::{in_minutes, member_at_25},
     *,
 };
 
@@ -31,7 +32,7 @@ async fn while_consuming(broker: &Kafka, script: impl AsyncFnOnce(&Database, &He
 #[tokio::test(flavor = "multi_thread")]
 async fn a_frozen_broker_is_reported_until_it_answers_again() {
     // Otherwise the broker would declare itself dead when it wakes up, and list no broker at all.
-    // librdkafka sometimes never recovers from that, as `docs/kafka.md` says.
+    // `other_brokers.rs` tests that.
     let node = Node::single("broker.session.timeout.ms=600000");
     let (short_session, mut long_session) = (start_at(node.port).await, start_at(node.port).await);
     // Only the first member loses its partitions, and has none left to ask about.
@@ -68,7 +69,7 @@ async fn a_frozen_broker_is_reported_until_it_answers_again() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_new_topic_with_a_lower_leader_epoch_is_read_or_reported_with_a_remedy() {
+async fn a_new_topic_with_a_lower_leader_epoch_is_read() {
     let mut node = Node::single("");
     let (mut recent, mut old) = (start_at(node.port).await, start_at(node.port).await);
     let rejoining = start_at(node.port).await;
@@ -76,36 +77,18 @@ async fn a_new_topic_with_a_lower_leader_epoch_is_read_or_reported_with_a_remedy
     node.stop();
     node.start();
 
-    let replace_topic = async |broker: &mut Kafka, database: &Database, minutes| {
-        let member = member_at_25(broker, database).await;
+    let is_read = async |broker: &mut Kafka, minutes| {
+        let database = prepared().await;
+        let member = member_at_25(broker, &database).await;
         member.signal("STOP");
         broker.create_again().await;
         broker.send_stamped(25..60, in_minutes(minutes)).await;
         member.signal("CONT");
-        member
-    };
-    let is_read = async {
-        let database = prepared().await;
-        let member = replace_topic(&mut recent, &database, 0).await;
         worked(&database, 60).await;
         member.reports("Working").await;
         assert_worked_once_in_order(&database, 60).await;
     };
-    // Older records that already fill the old offsets do not contradict the mark.
-    let is_reported = async {
-        let database = prepared().await;
-        let member = replace_topic(&mut old, &database, -120).await;
-        member.reports("reset its offsets to the earliest").await;
-        member.terminate().await;
-
-        old.reset_offsets("", "--to-earliest").await;
-        consumer(&database.pool)
-            .run(old.source().await, worked(&database, 60), work)
-            .await
-            .unwrap();
-        assert_worked_once_in_order(&database, 60).await;
-    };
-    // A member that has lost its partition has no mark to check, but keeps its client.
+    // A member that has lost its partition has no position to check, but keeps its client.
     let is_read_after_a_rejoin = async {
         let database = prepared().await;
         rejoining.send_stamped(0..25, in_minutes(-1)).await;
@@ -119,7 +102,11 @@ async fn a_new_topic_with_a_lower_leader_epoch_is_read_or_reported_with_a_remedy
         worked(&database, 60).await;
         member.reports("Working").await;
     };
-    tokio::join!(is_read, is_reported, is_read_after_a_rejoin);
+    tokio::join!(
+        is_read(&mut recent, 0),
+        is_read(&mut old, -120),
+        is_read_after_a_rejoin
+    );
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -137,13 +124,11 @@ async fn a_check_of_the_log_that_fails_is_reported_and_holds_up_no_record() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_mark_still_counts_if_the_first_attempt_to_read_or_to_check_it_fails() {
+async fn a_topics_id_still_counts_if_the_first_attempt_to_read_it_or_to_survey_the_log_fails() {
     for request in [Request::OffsetFetch, Request::ListOffsets] {
         let ((broker, cluster), database) = (start_mock(), prepared().await);
         broker.send_all(0, 0..20).await;
-        let mark = format!("inboxd:3 10 reading 0 {0} 30 {0} 30", in_minutes(-1));
-        commit_with(&broker, 10, &mark).await;
-        // A failed check is repeated at once for each leader.
+        commit_with(&broker, 20, &format_4(&broker, OTHER_TOPIC).await).await;
         cluster.request_errors(request, &[Answer::RD_KAFKA_RESP_ERR_UNKNOWN; 2]);
 
         consumer(&database.pool)
@@ -272,8 +257,7 @@ async fn a_commit_that_waits_for_the_coordinator_holds_up_no_partition() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_commit_that_moves_the_position_back_is_repeated_until_it_succeeds() {
     let (broker, cluster) = start_mock();
-    let mark = format!("inboxd:3 50 reading 0 {0} 50 {0} 50", in_minutes(-1));
-    commit_with(&broker, 50, &mark).await;
+    broker.commit(&[(0, 50)]).await;
     broker.send_all(0, 0..20).await;
     let refusal = Answer::RD_KAFKA_RESP_ERR_INVALID_COMMIT_OFFSET_SIZE;
     cluster.request_errors(Request::OffsetCommit, &[refusal; 3]);

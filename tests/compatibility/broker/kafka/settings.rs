@@ -107,9 +107,7 @@ async fn scram_works_with_the_least_permissions_and_a_wrong_login_ends_the_run()
         format!("--operation Read --topic {queue} --group {queue}"),
         format!("--operation Write --topic {dead}"),
     ] {
-        let address = broker.address();
-        let grant = format!("--bootstrap-server {address} --add --allow-principal User:billing");
-        node::tool("AclCommand", &format!("{grant} {permission}")).await;
+        broker.grant(&permission).await;
     }
     broker
         .publish(&[message(1, "sound"), message(2, "malformed")])

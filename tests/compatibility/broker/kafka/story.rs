@@ -1,14 +1,11 @@
-//! A random history of one partition, whose old records the inbox has always forgotten. Each step
-//! waits for a mark of the whole log, because no check can notice the loss of unmarked records.
-
-use std::time::Instant;
+//! A random history of one partition, whose old records the inbox has always forgotten.
 
 use inboxd::consumer::MessageId;
 use rand::{RngExt, SeedableRng, rngs::StdRng, seq::SliceRandom};
 
 use super::{
     forgotten::{Cut, HALT, OLD_MINUTES, elect_uncleanly},
-    replaced_logs::{in_minutes, mark},
+    replaced_logs::in_minutes,
     *,
 };
 use crate::support::seed;
@@ -42,7 +39,6 @@ struct Story {
     log: Vec<Run>,
     next_id: usize,
     lag_minutes: i64,
-    newest_ms: i64,
 }
 
 impl Story {
@@ -63,7 +59,7 @@ impl Story {
             self.lag_minutes
         });
         self.broker.send_stamped(ids.clone(), time_ms).await;
-        (self.next_id, self.newest_ms) = (ids.end, self.newest_ms.max(time_ms));
+        self.next_id = ids.end;
         let cut = Cut::at_end(&self.node, &self.broker);
         self.log.push(Run { ids, is_old, cut });
     }
@@ -111,12 +107,11 @@ impl Story {
                 elect_uncleanly(&mut self.node, self.log.last().map(|run| &run.cut));
             }
             Step::CreateWithNewRecords | Step::CreateWithOldRecords => {
-                // A new topic with as many old records as the last one cannot be told from it.
-                let fewer = self.old_records() / 2;
                 self.broker.create_again().await;
                 self.log.clear();
                 if step == Step::CreateWithOldRecords {
-                    self.send(fewer, true).await;
+                    let count = self.random.random_range(1..300);
+                    self.send(count, true).await;
                 }
             }
             Step::ResetBackwards => self.reset_to(self.old_records() as i64).await,
@@ -127,19 +122,12 @@ impl Story {
 
         if let Some(cut) = self.settle().await {
             println!("halted at {cut}");
-            assert!(
-                !matches!(
-                    step,
-                    Step::Crash | Step::ResetBackwards | Step::CreateWithNewRecords
-                ),
-                "a needless halt"
-            );
-            self.stop_members().await;
             let start = match step {
                 Step::CreateWithOldRecords => 0,
                 Step::ResetBeyondTheEnd => end_before,
-                _ => cut,
+                _ => panic!("a needless halt"),
             };
+            self.stop_members().await;
             self.reset_to(start).await;
             self.send_new().await;
             self.rebalance().await;
@@ -161,9 +149,8 @@ impl Story {
         self.database.value(&query).await
     }
 
-    /// Waits until the whole log is processed and marked, or returns the cut that a halt names.
-    async fn settle(&mut self) -> Option<i64> {
-        let mut sent_at = Instant::now();
+    /// Waits until the whole log is processed and committed, or returns the cut that a halt names.
+    async fn settle(&self) -> Option<i64> {
         let cut = eventually("all work, or a halt", async || {
             if let Some(cut) = self.members.iter().find_map(halted_at) {
                 return Some(Some(cut));
@@ -171,13 +158,7 @@ impl Story {
             if !self.is_processed().await {
                 return None;
             }
-            // If a rebalance has come before the check, the new owner has received no record yet.
-            if sent_at.elapsed() > PATIENCE / 4 {
-                self.send(1, false).await;
-                sent_at = Instant::now();
-            }
-            let [position, _, read_ms, read, ..] = mark(&self.broker).await?;
-            ([position, read] == [self.end(); 2] && read_ms <= self.newest_ms + 1).then_some(None)
+            (self.broker.positions().await[0]? == self.end() as u64).then_some(None)
         })
         .await;
 
@@ -228,7 +209,6 @@ async fn no_history_of_cuts_resets_and_rebalances_repeats_work_or_skips_a_record
         database: prepared().await,
         log: Vec::new(),
         next_id: 0,
-        newest_ms: 0,
     };
     story.send(90, true).await;
     story.send(10, true).await;
