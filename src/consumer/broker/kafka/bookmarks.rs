@@ -12,9 +12,9 @@ use super::{
     group::Ending,
     metadata::Commit,
     partition::Partition,
-    rewinds::{self, Decision, Facts},
     settings::ResetPolicy,
     survey::{Log, Survey},
+    suspensions::{self, Decision, Facts},
     unacknowledged::{Ticket, Unacknowledged},
 };
 use crate::clock;
@@ -51,8 +51,8 @@ pub(super) struct Bookmark {
     topic_id: Option<Uuid>,
     pub(super) cursor: Cursor,
     pub(super) unacknowledged: Unacknowledged,
-    /// The epoch of the partition's leader in the latest survey.
-    leader_epoch: Option<i32>,
+    /// The log in the latest survey.
+    log: Option<Log>,
     /// A survey that was asked for before this time says nothing about the present state.
     changed_at: Instant,
     /// Whether the position was moved to where only a new client can safely start. A seek is not
@@ -65,16 +65,21 @@ pub(super) struct Bookmark {
 }
 
 impl Bookmark {
-    /// A bookmark without a position. Surveys count for it from `since` on.
-    pub(super) fn new(partition: Partition, place: u64, since: Instant) -> Self {
+    /// The bookmark of a group without an offset. Surveys count for it from `since` on.
+    pub(super) fn new(
+        partition: Partition,
+        place: u64,
+        topic_id: Option<Uuid>,
+        since: Instant,
+    ) -> Self {
         Self {
             partition,
-            state: State::Reading,
+            state: State::Suspended { cut: 0 },
             place,
-            topic_id: None,
+            topic_id,
             cursor: Cursor::default(),
             unacknowledged: Unacknowledged::default(),
-            leader_epoch: None,
+            log: None,
             changed_at: since,
             is_moved: false,
             stored: None,
@@ -89,22 +94,14 @@ impl Bookmark {
         self.warn_of_halt();
     }
 
-    /// Begins without an offset, in the topic that has this id.
-    pub(super) fn begin(&mut self, topic_id: Option<Uuid>, policy: ResetPolicy) {
-        self.topic_id = topic_id;
-        if policy != ResetPolicy::Earliest {
-            self.state = State::Suspended { cut: 0 };
-        }
-    }
-
     /// Returns where librdkafka must start, which it is about to do.
     pub(super) fn start(&mut self) -> Offset {
         self.is_moved = false;
         match (self.state, self.cursor.next) {
             (State::Reading | State::Suspended { .. }, Some(next)) => Offset::Offset(next.offset),
-            (State::Reading | State::Unproven { .. }, _) => Offset::Beginning,
             // Nothing is read there, and this is never outside the log.
-            (State::Suspended { .. } | State::Halted { .. }, _) => Offset::End,
+            (State::Halted { .. }, _) => Offset::End,
+            _ => Offset::Beginning,
         }
     }
 
@@ -118,10 +115,17 @@ impl Bookmark {
 
     /// Says why the partition is halted, if it is.
     pub(super) fn describe_halt(&self) -> Option<String> {
-        let (State::Halted { cut }, Some(next)) = (self.state, self.cursor.next) else {
+        let State::Halted { cut } = self.state else {
             return None;
         };
-        Some(rewinds::describe_halt(&self.partition, next.offset, cut))
+        let offset = self.position()?.offset;
+        Some(suspensions::describe_halt(&self.partition, offset, cut))
+    }
+
+    /// Where a start would deliver every unprocessed record again.
+    fn position(&self) -> Option<Position> {
+        let unfinished = self.unacknowledged.first().filter(|_| !self.is_moved);
+        unfinished.or(self.cursor.next)
     }
 
     /// Returns the ticket of a record, unless the record must be dropped.
@@ -129,11 +133,11 @@ impl Bookmark {
         if let (State::Unproven { cut }, false) = (self.state, self.is_moved) {
             // A timestamp that is far ahead says nothing about the age of its record.
             if time.is_some_and(|time| (clock::now() - time).abs() <= MAX_REPEAT_AGE) {
-                tracing::warn!(
-                    "{}",
-                    rewinds::describe_rewind(&self.partition, record.offset)
-                );
-                self.cursor = Cursor::default();
+                let start = self
+                    .log
+                    .map_or(record.offset, |log| log.oldest.min(record.offset));
+                suspensions::warn_of_rewind(&self.partition, start);
+                self.cursor = Cursor::at(Some(Position::at(start)));
                 self.set_state(State::Reading);
             } else {
                 self.halt(cut);
@@ -151,10 +155,7 @@ impl Bookmark {
         match self.cursor.follow(entry) {
             Step::Take(start) => {
                 if entry.offset < start.offset {
-                    tracing::warn!(
-                        "{}",
-                        rewinds::describe_rewind(&self.partition, entry.offset)
-                    );
+                    suspensions::warn_of_rewind(&self.partition, entry.offset);
                 }
                 return Some(start);
             }
@@ -166,7 +167,6 @@ impl Bookmark {
 
     /// Suspends the partition, because librdkafka is about to return to the beginning of the log.
     pub(super) fn overrule_reset(&mut self) {
-        // Without a position, librdkafka only repeats its search for the first one.
         if let (State::Reading, false, Some(next)) = (self.state, self.is_moved, self.cursor.next) {
             self.cursor.note_reset();
             self.set_state(State::Suspended { cut: next.offset });
@@ -196,17 +196,14 @@ impl Bookmark {
     fn compare_topic_id(&mut self, id: Uuid) {
         match self.topic_id.replace(id) {
             Some(old) if old == id => {}
-            Some(_) => {
-                let cut = self.cursor.next.map_or(0, |next| next.offset);
-                self.move_to(Position::at(0), State::Unproven { cut });
-            }
+            Some(_) => self.move_to(Position::at(0), State::Unproven { cut: 0 }),
             None => self.needs_commit = true,
         }
     }
 
     fn compare_leader(&mut self, log: Log) -> Option<Ending> {
+        let earlier = self.log.replace(log).and_then(|log| log.leader_epoch);
         let (next, epoch) = (self.cursor.next?, log.leader_epoch?);
-        let earlier = self.leader_epoch.replace(epoch);
         if self.state != State::Reading {
             return None;
         }
@@ -215,7 +212,8 @@ impl Bookmark {
         if next.epoch.is_none() && next.offset == log.end {
             self.cursor.next = Some(Position::under_leader(log.end, Some(epoch)));
         }
-        // A new leader may have cut the log, and no further record may arrive to show it.
+        // A new leader may have cut the log, and no further record may arrive to show it. A seek makes
+        // librdkafka verify the position. Under the leader that wrote the last record, none is needed.
         let known = earlier.or(next.epoch_number());
         self.cursor.needs_seek |= known.is_some_and(|known| known != epoch);
         (earlier > Some(epoch)).then_some(Ending::NewClient("the epoch of a leader has fallen"))
@@ -225,14 +223,17 @@ impl Bookmark {
         let end = Position::under_leader(log.end, log.leader_epoch);
         let Some(position) = self.cursor.next else {
             // This is committed at once, or the next owner would start at a later end.
-            if policy == ResetPolicy::Latest {
-                self.move_to(end, State::Reading);
+            match policy {
+                ResetPolicy::Earliest => self.move_to(Position::at(log.oldest), State::Reading),
+                ResetPolicy::Latest => self.move_to(end, State::Reading),
+                ResetPolicy::Error => {}
             }
             return None;
         };
 
-        let outside = rewinds::outside_the_log(&self.partition, position.offset);
-        let decision = rewinds::decide(&Facts {
+        let (partition, offset) = (&self.partition, position.offset);
+        let outside = format!("the group's offset {offset} is outside the log of {partition}");
+        let decision = suspensions::decide(&Facts {
             position,
             cut,
             may_retry: self.cursor.may_retry(),
@@ -265,14 +266,14 @@ impl Bookmark {
             Decision::StartOver(cut) => self.move_to(position, State::Unproven { cut }),
             Decision::HaltAt(cut) => self.halt(cut),
         }
+        // Under `error`, a change that Kafka has not explained ends the run too, but only once.
         (policy == ResetPolicy::Error).then_some(Ending::NoValidOffset(outside))
     }
 
     /// Returns what to commit, if it has changed since the last call, and whether that needs a
     /// commit of its own. librdkafka's background commit sends only offsets that have risen.
     pub(super) fn take_change(&mut self) -> Option<(Commit, bool)> {
-        let unfinished = self.unacknowledged.first().filter(|_| !self.is_moved);
-        let position = unfinished.or(self.cursor.next)?;
+        let position = self.position()?;
         let (old, needs_commit) = (
             self.stored.replace(position),
             mem::take(&mut self.needs_commit),
@@ -287,7 +288,6 @@ impl Bookmark {
             place: self.place,
             topic_id: self.topic_id,
         };
-        // Without a first commit, the next owner could skip records that are in progress here.
         let has_risen = old.is_some_and(|old| old.offset < position.offset);
         Some((commit, needs_commit || !has_risen))
     }

@@ -108,7 +108,7 @@ pub(super) enum Step {
 
 #[derive(Debug, Clone, Copy, Default)]
 pub(super) struct Cursor {
-    /// Just after the last entry. It is unknown until a group without an offset begins to read.
+    /// Just after the last entry. For a group without an offset, a survey must first choose it.
     pub(super) next: Option<Position>,
     /// Whether librdkafka must go to [`Cursor::seek_target`] before any of its entries counts.
     pub(super) needs_seek: bool,
@@ -138,10 +138,9 @@ impl Cursor {
     /// 4. Any other entry before the position is a contradiction, and so is an epoch that falls.
     /// 5. Everything else is taken. A gap within an epoch comes from compaction or a transaction.
     pub(super) fn follow(&mut self, entry: Entry) -> Step {
-        if self.needs_seek {
+        let Some(next) = self.next.filter(|_| !self.needs_seek) else {
             return Step::Drop;
-        }
-        let next = self.next.unwrap_or(Position::at(entry.offset));
+        };
 
         // Without an epoch of our own, a seek can only show whether a gap is real.
         let is_verifiable = next.epoch.is_some() || entry.offset > next.offset;
@@ -228,7 +227,7 @@ mod tests {
 
     /// It has received epoch 1 up to offset 19, and epoch 3 from 20 to 29.
     fn at_30() -> Cursor {
-        let mut cursor = Cursor::default();
+        let mut cursor = Cursor::at(Some(Position::at(19)));
         play(&mut cursor, &[(19, 1), (20, 3), (20, 3), (29, 3)]);
         cursor
     }

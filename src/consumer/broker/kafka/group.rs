@@ -26,7 +26,7 @@ use super::{
     survey::{Inspector, Survey},
     topic_ids::TopicIds,
 };
-use crate::consumer::{broker::health::Health, lock};
+use crate::consumer::lock;
 
 /// The facility of librdkafka's log. Its only warning says that an offset is outside the log, which
 /// librdkafka reports in no other way.
@@ -62,13 +62,13 @@ impl Group {
         settings: &Settings,
         topics: &BTreeSet<String>,
         inspector: Arc<Renewable<Inspector>>,
-        health: Health,
+        outages: Outages,
     ) -> Self {
         Self {
             settings: settings.clone(),
             topics: topics.clone(),
             inspector,
-            outages: Outages::new(settings, health),
+            outages,
             bookmarks: Mutex::default(),
             topic_ids: Mutex::default(),
             ending: Mutex::default(),
@@ -77,11 +77,17 @@ impl Group {
     }
 
     /// The state for the client that replaces this one.
-    pub(super) fn successor(&self) -> Self {
-        let (inspector, health) = (Arc::clone(&self.inspector), self.outages.health.clone());
+    pub(super) fn successor(&self, reason: &'static str) -> Self {
+        tracing::warn!("the consumer replaces its Kafka client, because {reason}");
+        let outages = self.outages.successor(&self.settings, reason);
         Self {
             topic_ids: Mutex::new(mem::take(&mut lock(&self.topic_ids))),
-            ..Self::new(&self.settings, &self.topics, inspector, health)
+            ..Self::new(
+                &self.settings,
+                &self.topics,
+                Arc::clone(&self.inspector),
+                outages,
+            )
         }
     }
 
@@ -155,7 +161,7 @@ impl Group {
                     %error,
                     "could not read the committed offsets of the newly assigned Kafka partitions"
                 );
-                self.end(Ending::NewClient("it must join its group again"));
+                self.end(Ending::NewClient("it could not read the group's offsets"));
             }
         }
     }

@@ -116,11 +116,10 @@ fn serve(
         let group = client.context();
         group.store_offsets(&client);
         lock(&group.bookmarks).clear();
-        if result.map_err(fail).is_err() || records.is_closed() {
-            break Some(client);
-        }
-
-        let successor = group.successor();
+        let successor = match result.map_err(fail) {
+            Ok(Some(reason)) if !records.is_closed() => group.successor(reason),
+            Ok(_) | Err(()) => break Some(client),
+        };
         drop(client);
         match successor.join() {
             Ok(new) => client = new,

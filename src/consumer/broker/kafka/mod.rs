@@ -16,11 +16,11 @@ mod partition;
 mod poller;
 mod record;
 mod renewable;
-mod rewinds;
 mod settings;
 mod stalls;
 mod starts;
 mod survey;
+mod suspensions;
 mod topic_ids;
 mod topics;
 mod unacknowledged;
@@ -34,8 +34,8 @@ use rdkafka::{
 use tokio::{runtime::Handle, sync::oneshot};
 
 use self::{
-    group::Group, member::Member, record::Origin, renewable::Renewable, settings::Settings,
-    survey::Silent, unacknowledged::Ticket,
+    group::Group, member::Member, outages::Outages, record::Origin, renewable::Renewable,
+    settings::Settings, survey::Silent, unacknowledged::Ticket,
 };
 use super::{
     delivery::RawDelivery,
@@ -69,10 +69,10 @@ use crate::consumer::BoxError;
 /// | `error` | It stops with an error instead, as it does for a group that has no offset yet. |
 ///
 /// The source also notices if an unclean leader election cuts a log, or if a topic is created
-/// again. It then logs a warning, and continues at the cut or at the beginning of the new topic. If
-/// a start could skip records or repeat forgotten ones, it halts the partition, and the consumer is
-/// [paused](super::Status::Paused) until you reset the group's offset. For this, it uses the
-/// metadata of the group's offsets.
+/// again while it runs. It then logs a warning, and continues at the cut or at the beginning of the
+/// new topic. If a start could skip records or repeat forgotten ones, it halts the partition, and
+/// the consumer is [paused](super::Status::Paused) until you reset the group's offset. For this, it
+/// uses the metadata of the group's offsets.
 ///
 /// # Examples
 /// For TLS and SCRAM, enable the feature `kafka-tls` of inboxd. For Kerberos or OIDC, add `rdkafka`
@@ -173,7 +173,8 @@ impl KafkaSource {
         let inspector = inspector.map_err(describe_refusal)?;
 
         let topics = self.topics.iter().cloned().collect();
-        let group = Group::new(settings, &topics, inspector, self.health.clone());
+        let outages = Outages::new(settings, self.health.clone());
+        let group = Group::new(settings, &topics, inspector, outages);
         self.health.set_joining(true);
         let member = Member::start(group.join().map_err(describe_refusal)?)?;
         Ok(Clients { member, producer })

@@ -11,7 +11,10 @@ use std::{
 };
 
 use rdkafka::{
-    ClientContext, TopicPartitionList, bindings as c, client::Client, message::BorrowedMessage,
+    ClientContext, TopicPartitionList, bindings as c,
+    client::Client,
+    error::{IsError, KafkaError, KafkaResult},
+    message::BorrowedMessage,
 };
 use uuid::Uuid;
 
@@ -49,7 +52,7 @@ pub(super) fn topic_ids(
     broker: i32,
     topics: &BTreeSet<String>,
     timeout: Duration,
-) -> HashMap<String, Uuid> {
+) -> KafkaResult<HashMap<String, Uuid>> {
     // Neither conversion fails: `topics.rs` has checked the names, and the timeout is a constant.
     let names: Vec<CString> = topics.iter().flat_map(|it| CString::new(&**it)).collect();
     let timeout_ms = i32::try_from(timeout.as_millis()).unwrap_or(i32::MAX);
@@ -76,11 +79,12 @@ pub(super) fn topic_ids(
     };
 
     let mut ids = HashMap::new();
-    // SAFETY: the event owns its result, and is destroyed last. The result is null for a null
-    // event. Without an error it has `count` descriptions, in the order of the request.
-    unsafe {
+    // SAFETY: a wait without a limit returns an event. It owns its result, and is destroyed last.
+    // The result has `count` descriptions, in the order of the request.
+    let error = unsafe {
+        let error = c::rd_kafka_event_error(event);
         let result = c::rd_kafka_event_DescribeTopics_result(event);
-        if !result.is_null() && c::rd_kafka_event_error(event) as i32 == 0 {
+        if !error.is_error() && !result.is_null() {
             let mut count = 0;
             let descriptions = c::rd_kafka_DescribeTopics_result_topics(result, &mut count);
             for (index, topic) in topics.iter().enumerate().take(count) {
@@ -94,6 +98,10 @@ pub(super) fn topic_ids(
             }
         }
         c::rd_kafka_event_destroy(event);
+        error
+    };
+    if error.is_error() {
+        return Err(KafkaError::AdminOp(error.into()));
     }
-    ids
+    Ok(ids)
 }

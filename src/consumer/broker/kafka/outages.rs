@@ -25,6 +25,12 @@ const LONGEST_JOIN: Duration = Duration::from_secs(60);
 /// By default, librdkafka waits at most ten seconds before it connects again.
 const LONGEST_RECONNECT: Duration = Duration::from_secs(20);
 
+/// A new client has helped if it lasts this long.
+const PROBATION: Duration = Duration::from_secs(15);
+
+/// A topic that is created again can need a few new clients in a row, but not this many.
+const MAX_REPLACEMENTS: u32 = 5;
+
 /// By default, librdkafka repeats a refused request at least once a second.
 const RECENT: Duration = Duration::from_secs(10);
 
@@ -37,7 +43,7 @@ const NO_COORDINATOR: &str = "the coordinator of the Kafka consumer group is una
 
 /// Watches one group member. Only its polling thread uses this.
 pub(super) struct Outages {
-    pub(super) health: Health,
+    health: Health,
     state: Mutex<State>,
 }
 
@@ -54,6 +60,9 @@ struct State {
     joining_since: Option<Instant>,
     /// For how long the client has had no connection, although the brokers answer the inspector.
     cut_off_for: Duration,
+    age: Duration,
+    /// How many clients in a row were replaced during their probation, and the latest reason.
+    replacements: (u32, &'static str),
     retries: Retries,
     stalls: Stalls,
 }
@@ -70,6 +79,25 @@ impl Outages {
         Self {
             health,
             state: Mutex::new(State::new(settings)),
+        }
+    }
+
+    /// Watches the client that replaces this one. Otherwise an endless series of new clients would
+    /// look healthy, because none lasts long enough to report its problem.
+    pub(super) fn successor(&self, settings: &Settings, reason: &'static str) -> Self {
+        let (old, mut new) = (lock(&self.state), State::new(settings));
+        let earlier = if old.age < PROBATION {
+            old.replacements.0
+        } else {
+            0
+        };
+        new.replacements = (earlier + 1, reason);
+        if let Some(problem) = new.diagnose_replacements() {
+            self.health.report(Problem::PartialOutage, problem);
+        }
+        Self {
+            health: self.health.clone(),
+            state: Mutex::new(new),
         }
     }
 
@@ -140,7 +168,13 @@ impl Outages {
             state.cut_off_for = Duration::ZERO;
         }
 
-        match group_problem.or(halts).or(stall) {
+        state.age += SAMPLE_INTERVAL;
+
+        match group_problem
+            .or(state.diagnose_replacements())
+            .or(halts)
+            .or(stall)
+        {
             Some(reason) => self.health.report(Problem::PartialOutage, reason),
             None => self.health.resolve(Problem::PartialOutage),
         }
@@ -161,9 +195,21 @@ impl State {
             uncommitted_for: Duration::ZERO,
             joining_since: None,
             cut_off_for: Duration::ZERO,
+            age: Duration::ZERO,
+            replacements: (0, ""),
             retries: Retries::default(),
             stalls: Stalls::new(settings.fetch_wait()),
         }
+    }
+
+    fn diagnose_replacements(&self) -> Option<String> {
+        let (count, reason) = self.replacements;
+        (count >= MAX_REPLACEMENTS && self.age < PROBATION).then(|| {
+            format!(
+                "the consumer keeps replacing its Kafka client, because {reason}; check its \
+                 warnings, and that the group's offsets can be read and committed"
+            )
+        })
     }
 
     /// Describes the first of these problems, which the progress cannot show:

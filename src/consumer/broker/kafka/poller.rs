@@ -53,9 +53,9 @@ pub(super) struct Poller<'a> {
 }
 
 impl Poller<'_> {
-    /// Receives records until the buffer is closed, the client must be replaced, or it fails
-    /// permanently.
-    pub(super) fn run(&mut self) -> Result<(), SourceError> {
+    /// Receives records until the buffer is closed, or until the client fails permanently or must be
+    /// replaced. In the last case, returns the reason.
+    pub(super) fn run(&mut self) -> Result<Option<&'static str>, SourceError> {
         let mut chores_done_at = Instant::now();
         while !self.records.is_closed() {
             match self.poll() {
@@ -71,10 +71,9 @@ impl Poller<'_> {
                 chores_done_at = Instant::now();
                 match self.client.context().take_ending() {
                     Some(Ending::NewClient(reason)) => {
-                        tracing::warn!("the consumer replaces its Kafka client, because {reason}");
                         // The log may no longer have these records.
                         self.finish_received_records();
-                        break;
+                        return Ok(Some(reason));
                     }
                     Some(Ending::NoValidOffset(cause)) => {
                         return Err(SourceError::permanent(format!(
@@ -87,7 +86,7 @@ impl Poller<'_> {
             }
             self.apply_backpressure();
         }
-        Ok(())
+        Ok(None)
     }
 
     fn do_chores(&mut self) {

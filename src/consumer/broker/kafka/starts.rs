@@ -38,25 +38,16 @@ pub(super) fn choose(client: &Client, assigned: &TopicPartitionList) -> KafkaRes
         commit.error()?;
         let partition = Partition::of(&commit);
         let place = metadata::place_of(cluster_id.as_deref().unwrap_or(""), &partition.topic);
-        let committed = match commit.offset() {
-            Offset::Offset(offset) => Some(Commit::read(offset, commit.metadata(), place)),
-            _ => None,
-        };
-
-        let mut bookmark = Bookmark::new(partition.clone(), place, survey.asked_at);
-        match committed {
-            Some(commit) => bookmark.resume(commit),
-            None => {
-                let first_id = lock(&group.topic_ids).first(&partition.topic);
-                bookmark.begin(first_id, policy);
-                // A topic that was created again is read from its beginning under any policy.
-                if survey
-                    .topic_id(&partition.topic)
-                    .is_none_or(|id| Some(id) == first_id)
-                {
-                    report_missing_offset(client, &partition, &survey);
-                }
-            }
+        let topic_id = lock(&group.topic_ids).last_read(&partition.topic);
+        let mut bookmark = Bookmark::new(partition.clone(), place, topic_id, survey.asked_at);
+        if let Offset::Offset(offset) = commit.offset() {
+            bookmark.resume(Commit::read(offset, commit.metadata(), place));
+        } else if survey
+            .topic_id(&partition.topic)
+            .is_none_or(|id| Some(id) == topic_id)
+        {
+            // A topic that was created again is read from its beginning under any policy.
+            report_missing_offset(client, &partition, &survey);
         }
         // A move needs no new client here, because librdkafka has not started yet.
         if let Some(ending @ Ending::NoValidOffset(_)) = bookmark.compare(&survey, policy) {

@@ -98,8 +98,10 @@ impl Survey {
 
         // The ids come last, so that the log of a new topic is never taken for that of the old one.
         if let Some(broker) = reachable.or(leaders.into_values().next()) {
-            survey.topic_ids =
-                native::topic_ids(inspector.client(), broker, topics, REQUEST_TIMEOUT);
+            match native::topic_ids(inspector.client(), broker, topics, REQUEST_TIMEOUT) {
+                Ok(ids) => survey.topic_ids = ids,
+                Err(error) => survey.error = Some(error),
+            }
         }
         survey
     }

@@ -1,23 +1,34 @@
 //! Remembers the ids of the subscribed topics for as long as a source runs. Kafka deletes a group's
 //! offsets together with their topic, so the commits alone do not always show that a topic is new.
 
-use std::collections::HashMap;
+use std::{
+    collections::HashMap,
+    time::{Duration, Instant},
+};
 
 use uuid::Uuid;
 
 use super::survey::Survey;
 
+/// Within this time after a topic was created again, the group has committed an offset in each of
+/// its partitions. One that lacks an offset later on has been added since.
+const REASSIGNMENT_TIME: Duration = Duration::from_secs(600);
+
 #[derive(Default)]
 pub(super) struct TopicIds {
-    first: HashMap<String, Uuid>,
-    latest: HashMap<String, Uuid>,
+    /// Each id, and when it was asked for.
+    present: HashMap<String, (Uuid, Instant)>,
+    /// The id that a topic had before, and when the change was noticed.
+    replaced: HashMap<String, (Uuid, Instant)>,
     has_warned: bool,
 }
 
 impl TopicIds {
-    /// The id that a topic had when this source first saw it.
-    pub(super) fn first(&self, topic: &str) -> Option<Uuid> {
-        self.first.get(topic).copied()
+    /// The id of the topic that the group was reading, if a partition has no offset.
+    pub(super) fn last_read(&self, topic: &str) -> Option<Uuid> {
+        let replaced = self.replaced.get(topic);
+        let recent = replaced.filter(|(_, at)| at.elapsed() < REASSIGNMENT_TIME);
+        recent.or(self.present.get(topic)).map(|(id, _)| *id)
     }
 
     /// Notes the ids in a survey, and returns whether a topic has been created again.
@@ -25,9 +36,16 @@ impl TopicIds {
         self.warn_of_limits(survey);
         let mut has_changed = false;
         for (topic, id) in survey.topic_ids.iter().filter(|(_, id)| !id.is_nil()) {
-            self.first.entry(topic.clone()).or_insert(*id);
-            let old = self.latest.insert(topic.clone(), *id);
-            has_changed |= old.is_some_and(|old| old != *id);
+            let new = (*id, survey.asked_at);
+            let known = self.present.entry(topic.clone()).or_insert(new);
+            // The survey of an assignment can overtake an earlier one.
+            if known.1 < survey.asked_at {
+                let (old, _) = std::mem::replace(known, new);
+                if old != *id {
+                    self.replaced.insert(topic.clone(), (old, Instant::now()));
+                    has_changed = true;
+                }
+            }
         }
         has_changed
     }

@@ -4,6 +4,7 @@
 use std::{fs, path::PathBuf};
 
 use rdkafka::admin::NewPartitions;
+use sqlx::Executor;
 
 use super::{
     commits::{commit_with, metadata},
@@ -254,4 +255,30 @@ async fn a_group_that_starts_at_the_end_commits_its_start_in_an_added_partition(
     }
     let _member = Child::member(&broker, &database);
     assert_worked_once(&database, 9, 10).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_cut_loses_none_of_the_records_that_a_new_group_has_only_fetched() {
+    let mut node = Node::single("");
+    let (mut broker, database) = (start_at(node.port).await, prepared().await);
+    broker.config.set("session.timeout.ms", "120000");
+    let mut migration = database.connect().await;
+    migration.execute("begin; lock work").await.unwrap();
+
+    // This backlog fills the buffers, so the later records wait in librdkafka's queue.
+    broker.send_stamped(0..3_000, in_minutes(0)).await;
+    let member = Child::member(&broker, &database);
+    member.reports("holds records: true").await;
+    broker.send_all(1, 3_000..3_010).await;
+    let cut = Cut::of_partition(&node, &broker, 1);
+    broker.send_all(1, 9_000..9_005).await;
+    // Nothing shows when librdkafka has fetched them. If it has not, the test passes anyway.
+    sleep(Duration::from_secs(2)).await;
+
+    elect_uncleanly(&mut node, [&cut]);
+    let producer = broker.direct.create().unwrap();
+    broker.send_with(&producer, 1, 3_010, Some(b"sound")).await;
+    migration.execute("commit").await.unwrap();
+    worked(&database, 3_011).await;
+    broker.committed(1, 11).await;
 }

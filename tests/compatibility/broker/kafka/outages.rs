@@ -7,7 +7,7 @@ use rdkafka::{
 use tokio::sync::Barrier;
 
 use super::{
-    commits::{OTHER_TOPIC, commit_with, format_4},
+    commits::{OTHER_TOPIC, commit_with, format_4, metadata},
     replaced_logs::{in_minutes, member_at_25},
     *,
 };
@@ -258,11 +258,32 @@ async fn a_commit_that_waits_for_the_coordinator_holds_up_no_partition() {
 async fn a_commit_that_moves_the_position_back_is_repeated_until_it_succeeds() {
     let (broker, cluster) = start_mock();
     broker.commit(&[(0, 50)]).await;
-    broker.send_all(0, 0..20).await;
-    let refusal = Answer::RD_KAFKA_RESP_ERR_INVALID_COMMIT_OFFSET_SIZE;
-    cluster.request_errors(Request::OffsetCommit, &[refusal; 3]);
+    let script = async {
+        let waits = async || metadata(&broker).await.contains("unproven").then_some(());
+        eventually("the wait for the first record", waits).await;
+        let refusal = Answer::RD_KAFKA_RESP_ERR_INVALID_COMMIT_OFFSET_SIZE;
+        cluster.request_errors(Request::OffsetCommit, &[refusal; 5]);
+        broker.send_all(0, 0..20).await;
+        broker.committed(0, 20).await;
+    };
     consumer(&prepared().await.pool)
-        .run(broker.source().await, broker.committed(0, 20), work)
+        .run(broker.source().await, script, work)
         .await
         .unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn new_clients_that_do_not_help_are_reported_until_one_does() {
+    let ((mut broker, cluster), database) = (start_mock(), prepared().await);
+    // The mock lets each rebalance last almost this long.
+    broker.config.set("session.timeout.ms", "3000");
+    broker.send_all(0, 0..1).await;
+    let refusal = Answer::RD_KAFKA_RESP_ERR_UNKNOWN;
+    cluster.request_errors(Request::OffsetFetch, &[refusal; MANY]);
+
+    let member = Child::member(&broker, &database);
+    member.reports("keeps replacing its Kafka client").await;
+    cluster.clear_request_errors(Request::OffsetFetch);
+    worked(&database, 1).await;
+    member.reports("Working").await;
 }

@@ -1,4 +1,4 @@
-//! A proxy in front of the shared broker that understands just enough of Kafka's protocol to show
+//! A proxy in front of a single broker that understands just enough of Kafka's protocol to show
 //! the requests, and to imitate other brokers.
 
 use std::sync::{Arc, Mutex};

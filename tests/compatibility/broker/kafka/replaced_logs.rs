@@ -112,7 +112,7 @@ async fn a_topic_that_is_created_again_with_old_records_halts_until_the_reset() 
         broker.create_again().await;
         broker.send_stamped(25..85, in_minutes(-9 * 24 * 60)).await;
         member.signal("CONT");
-        member.reports("the topic was created again").await;
+        member.reports("the whole log was replaced").await;
         member.terminate().await;
 
         let member = Child::member(&broker, &database);

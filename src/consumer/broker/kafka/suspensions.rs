@@ -59,45 +59,56 @@ pub(super) fn decide(facts: &Facts) -> Decision {
     }
 }
 
-/// The beginning of a warning that a partition does not continue at the group's offset.
-pub(super) fn outside_the_log(partition: &Partition, offset: i64) -> String {
-    format!("the group's offset {offset} is outside the log of {partition}")
-}
-
-pub(super) fn describe_rewind(partition: &Partition, start: i64) -> String {
-    format!(
+pub(super) fn warn_of_rewind(partition: &Partition, start: i64) {
+    tracing::warn!(
         "the log of {partition} was cut or replaced, as by an unclean leader election or a topic \
          that was created again. The consumer continues from offset {start}, and skips the records \
          that the inbox still remembers"
-    )
+    );
 }
 
 /// Says why a partition has halted at the group's `offset`, and what to do.
 pub(super) fn describe_halt(partition: &Partition, offset: i64, cut: i64) -> String {
-    // No log can contradict the offset 0, so only a new topic halts there.
-    let cause = match offset {
-        0 => {
-            "the topic was created again, and its first record is not from the last 24 hours".into()
-        }
-        _ => format!(
-            "the group's offset is {offset}, but the log has ended or changed at offset {cut} or \
-             earlier"
-        ),
-    };
     let Partition { topic, number } = partition;
     let reset = format!("--topic {topic}:{number} --reset-offsets --execute");
+    let repeats = "repeats the work of all records that the inbox has forgotten";
+    let (cause, choices) = if cut == 0 {
+        let cause = "the whole log was replaced, as when a topic is created again with records \
+            that are over a day old";
+        let choices = format!(
+            "`{reset} --to-offset 0` {repeats}. `{reset} --to-latest` skips all records that the \
+             log has now"
+        );
+        (cause.to_owned(), choices)
+    } else {
+        let cause = format!(
+            "the group's offset is {offset}, but the log has ended or changed at offset {cut} or \
+             earlier"
+        );
+        // The group may not have finished the records before the cut.
+        let start = cut.min(offset);
+        let choices = format!(
+            "`{reset} --to-offset {start}` skips any earlier records that are unprocessed, such as \
+             those of a topic that was created again. `{reset} --to-earliest` {repeats}"
+        );
+        (cause, choices)
+    };
     format!(
         "{partition} is halted, because any start could skip or repeat work: {cause}. Stop all \
-         members, and run kafka-consumer-groups.sh for the group with one of two resets. `{reset} \
-         --to-offset {cut}` skips any earlier records that are unprocessed, such as those of a \
-         topic that was created again. `{reset} --to-earliest` repeats the work of all records \
-         that the inbox has forgotten"
+         members, and run kafka-consumer-groups.sh for the group with one of two resets. {choices}"
     )
 }
 
 #[cfg(test)]
 mod tests {
     use super::{super::cursor::Epoch, Decision::*, *};
+
+    #[test]
+    fn the_printed_reset_does_not_pass_the_unfinished_records_before_a_cut() {
+        let (topic, number) = ("orders".to_owned(), 0);
+        let halt = describe_halt(&Partition { topic, number }, 5, 900);
+        assert!(halt.contains("--to-offset 5`"), "{halt}");
+    }
 
     #[test]
     fn a_partition_continues_only_where_kafka_or_the_reset_policy_says() {
