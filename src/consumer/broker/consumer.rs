@@ -199,6 +199,9 @@ impl Consumer {
     /// The default is 8 attempts, which take about 20 seconds with the default backoff. A
     /// [pause](super#if-every-message-fails) can give a message more attempts, but never fewer.
     ///
+    /// If the broker takes a message back and redelivers it, the message continues with its
+    /// remaining attempts. Each process counts for itself, and a restart resets its counts.
+    ///
     /// A lost database connection normally uses up no attempt, but a message can itself crash its
     /// database session. If a message loses its connection 8 times in a row while the database
     /// responds on other connections, each further loss therefore uses up an attempt.
@@ -210,10 +213,7 @@ impl Consumer {
     /// Sets how long a message may keep failing with an error that looks like an outage, while
     /// other messages are processed. After that time, the message is dead-lettered. An example is a
     /// message whose statement always times out (see
-    /// [`ErrorKind::Blocked`](crate::consumer::ErrorKind::Blocked)).
-    ///
-    /// The default is 10 minutes. It is well below 30 minutes, because RabbitMQ redelivers a
-    /// message that has not been acknowledged for that long, and a redelivery restarts the timer.
+    /// [`ErrorKind::Blocked`](crate::consumer::ErrorKind::Blocked)). The default is 10 minutes.
     ///
     /// Time does not count towards this limit during an outage that affects all messages, or while
     /// the consumer is paused. Lock waits and deadlocks never count towards it either.

@@ -18,6 +18,7 @@ use crate::consumer::{
             pause::{Attempt, FailedMessage, Identity},
             quorum_queue_limits::DeliveryLimit,
             retry_limits::History,
+            returned::Returned,
         },
         source::{Receipt, Received},
         timeouts::LONGEST_WAIT,
@@ -57,7 +58,7 @@ pub(crate) struct Held<R> {
     pub(crate) max_batch: usize,
     pub(crate) history: History,
     /// When the message may be processed: its arrival time, or the end of its pause before a retry.
-    due: Instant,
+    pub(crate) due: Instant,
     /// A message without an ordering key never waits for another message.
     ordering_key: Option<OrderingKey>,
     /// The place of the message in the order of arrival.
@@ -116,6 +117,7 @@ pub(crate) struct Queue<R> {
     /// The messages that wait for an earlier one. A key has an entry, which may be empty, for as
     /// long as one of its messages is scheduled or being processed.
     followers: HashMap<OrderingKey, VecDeque<Held<R>>>,
+    returned: Returned,
     batch_size: usize,
     /// The number of messages, without those that are being processed.
     waiting: usize,
@@ -135,6 +137,7 @@ impl<R: Receipt> Queue<R> {
             asleep: Timetable::new(),
             urgent: Timetable::new(),
             followers: HashMap::new(),
+            returned: Returned::default(),
             batch_size,
             waiting: 0,
             arrivals: BTreeMap::new(),
@@ -329,8 +332,9 @@ impl<R: Receipt> Queue<R> {
         let timed = self.asleep.values().chain(self.urgent.values());
         if self.ready.iter().chain(timed).any(Held::is_revoked) {
             let now = Instant::now();
-            for held in self.unschedule_all() {
+            for mut held in self.unschedule_all() {
                 if held.is_revoked() {
+                    self.returned.remember(&mut held);
                     self.schedule_follower(&held, now);
                     revoked.push(held);
                 } else {
@@ -417,7 +421,9 @@ impl<R: Receipt> Queue<R> {
     }
 
     /// Makes a message urgent, ready or asleep. No earlier message may have its ordering key.
-    fn schedule(&mut self, held: Held<R>, now: Instant) {
+    fn schedule(&mut self, mut held: Held<R>, now: Instant) {
+        // A redelivery can arrive before its revoked original has left, so `push` is too early.
+        self.returned.restore(&mut held);
         if held.limit.is_reached {
             self.urgent.insert((held.due, held.number), held);
         } else if held.due <= now {

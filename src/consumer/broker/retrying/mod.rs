@@ -5,5 +5,6 @@ pub(super) mod lost_connection;
 pub(super) mod pause;
 pub(super) mod quorum_queue_limits;
 pub(super) mod retry_limits;
+pub(super) mod returned;
 #[cfg(test)]
 mod simulation;

@@ -92,7 +92,7 @@ impl RetryPolicy {
     }
 }
 
-/// The failures of one message since the broker delivered it.
+/// The failures of one message in this run.
 #[derive(Default)]
 pub(crate) struct History {
     /// The number of retries for any reason, including outages. It determines the backoff.
@@ -150,6 +150,18 @@ impl History {
             at: now,
             processed,
         });
+    }
+
+    /// Whether any of the failures counts towards dead-lettering the message.
+    pub(crate) fn counts(&self) -> bool {
+        self.used_attempts > 0 || !self.blocked_alone.is_zero()
+    }
+
+    /// Adds the failures of an earlier delivery. The time in between does not count as blocked.
+    pub(crate) fn add_earlier(&mut self, earlier: &Self) {
+        self.retries += earlier.retries;
+        self.used_attempts += earlier.used_attempts;
+        self.blocked_alone += earlier.blocked_alone;
     }
 
     /// Whether the message or its handler may have caused this error, which has been recorded.

@@ -8,6 +8,8 @@ use std::{
     },
 };
 
+use futures_util::future::join_all;
+
 use super::*;
 
 const BACKLOG: usize = 1_500;
@@ -242,4 +244,87 @@ async fn all_messages_go_to_the_standby_in_order_before_the_oldest_reaches_the_c
     active.run(source, script, postpone).await.unwrap();
     assert_nothing_is_lost(&broker, &database, MESSAGES).await;
     assert_eq!(logged(&log, "returns all its messages").len(), 1);
+}
+
+/// The attempts take longer than the 28 minutes after which a consumer returns its messages.
+/// Returns how often the message was retried before its dead letter.
+async fn retry_every_seven_minutes(processes: usize) -> usize {
+    let (broker, database) = (start_ordered().await, prepared().await);
+    let (log, _capturing) = capture_log();
+    let messages = [message("bad", "poison"), message(0, "sound")];
+    let messages = messages.map(|message| message.with_header("key", "a"));
+    broker.publish(&messages).await;
+
+    let stop = CancellationToken::new();
+    let run = async |_| {
+        let wait = Duration::from_secs(7 * 60);
+        let consumer = ordered(&database.pool).with_backoff(wait, wait);
+        let source = broker.source().await;
+        consumer.run(source, stop.cancelled(), work).await.unwrap();
+    };
+    let retries = || logged(&log, "the message will be retried").len();
+    let is_dead = || !logged(&log, "moved a message to the dead-letter queue").is_empty();
+    let script = async {
+        for _ in 0..30 {
+            let before = retries();
+            let has_failed = async || (retries() > before || is_dead()).then_some(());
+            // A skip can interrupt an attempt, which then waits for the next skip.
+            let _ = timeout(PATIENCE / 10, eventually("an attempt", has_failed)).await;
+            if is_dead() {
+                break;
+            }
+            skip_minutes(7).await;
+        }
+        assert!(is_dead(), "no dead letter after {} retries", retries());
+        worked(&database, 1).await;
+        stop.cancel();
+    };
+    tokio::join!(join_all((0..processes).map(run)), script);
+    assert_ne!(logged(&log, "returns all its messages").len(), 0);
+    retries()
+}
+
+#[tokio::test]
+async fn attempts_that_outlast_the_connection_end_in_a_dead_letter() {
+    assert_eq!(retry_every_seven_minutes(1).await, 7);
+}
+
+#[tokio::test]
+async fn attempts_end_in_a_dead_letter_although_a_standby_takes_over_in_between() {
+    let retries = retry_every_seven_minutes(2).await;
+    assert!((7..=14).contains(&retries), "{retries}");
+}
+
+/// Otherwise, a few lost connections would use up attempts that are meant to last for an hour.
+#[tokio::test]
+async fn a_redelivered_message_keeps_waiting_for_its_retry_and_another_with_its_id_does_not() {
+    let (broker, database) = (start_ordered().await, prepared().await);
+    let (log, _capturing) = capture_log();
+    let retries = || logged(&log, "the message will be retried").len();
+    broker.publish(&poison(0..1)).await;
+    // One at a time, a message that was due would run before the one that is published after it.
+    let consumer = ordered(&database.pool)
+        .with_concurrency(1)
+        .with_backoff(10 * PATIENCE, 10 * PATIENCE);
+    let health = consumer.health();
+    let script = async {
+        eventually("the failure", async || (retries() == 1).then_some(())).await;
+        broker.proxy.cut();
+        paused(&health, "").await;
+        broker.proxy.restore();
+        working(&health).await;
+        broker.publish(&numbered(0..1, 1)).await;
+        worked(&database, 1).await;
+
+        // The queue drops the failed message, so its failures stay in the consumer's memory.
+        broker.proxy.cut();
+        paused(&health, "").await;
+        broker.clear().await;
+        broker.proxy.restore();
+        broker.publish(&[message("bad 0", "sound")]).await;
+        worked(&database, 2).await;
+    };
+    let source = broker.source().await;
+    consumer.run(source, script, work).await.unwrap();
+    assert_eq!(retries(), 1);
 }
