@@ -1,5 +1,6 @@
 //! RabbitMQ 4, with quorum queues of default settings. `tests/setup` installs the server.
 
+mod channels;
 mod delivery_limit;
 mod example;
 mod order;
@@ -86,6 +87,29 @@ async fn start_with(further: &[(&str, AMQPValue)]) -> Rabbit {
 impl Rabbit {
     fn queue(&self, name: &str) -> String {
         format!("{}.{name}", self.prefix)
+    }
+
+    /// Creates a user with the permissions that `docs/rabbitmq.md` lists, and returns its source.
+    async fn source_of_narrow_user(&self) -> RabbitSource {
+        let user = &self.prefix;
+        evaluate(format!(
+            r#"User = <<"{user}">>,
+            ok = rabbit_auth_backend_internal:add_user(User, <<"guest">>, User),
+            ok = rabbit_auth_backend_internal:set_permissions(
+                User, <<"/">>, <<"^$">>, <<"^amq.default$">>, <<"^{user}.(orders|dead)$">>, User)."#
+        ))
+        .await;
+        let uri = uri(self.port).replacen("guest", user, 1);
+        RabbitSource::new(uri, self.queue(QUEUE), self.queue(DEAD_LETTERS))
+    }
+
+    /// Waits until an idle consumer has asked about its queue, has got the answer, and asks again.
+    async fn answered_a_question(&self) {
+        for _ in 0..2 {
+            self.proxy.expect(QUEUE);
+            let is_asked = async || self.proxy.has_seen_expected().then_some(());
+            eventually("a question about the queue", is_asked).await;
+        }
     }
 
     /// Creates a queue if it does not exist, and returns how many messages are in it.

@@ -22,7 +22,6 @@ use async_nats::jetstream::{
     message::StreamMessage,
     stream::Stream,
 };
-use tokio_util::task::AbortOnDropHandle;
 
 use self::{
     dead_letters::DeadLetters, order::Order, outstanding::Outstanding, pull::Puller,
@@ -31,7 +30,7 @@ use self::{
 use super::{
     delivery::RawDelivery,
     health::Health,
-    receiving::stalls::Stalls,
+    receiving::stalls::{Stalls, Watch},
     source::{Demand, Receipt, Received, Source, SourceError},
 };
 use crate::consumer::BoxError;
@@ -114,7 +113,7 @@ struct Subscription {
     puller: Puller,
     order: Option<Order>,
     link: Arc<Link>,
-    _watch: AbortOnDropHandle<()>,
+    watch: Watch,
 }
 
 /// The part of a subscription that the receipts of its messages share.
@@ -194,7 +193,7 @@ impl NatsSource {
             puller,
             order,
             link,
-            _watch: self.stalls.watch(question),
+            watch: self.stalls.watch(question),
         })
     }
 
@@ -330,11 +329,7 @@ impl Source for NatsSource {
             return Err(SourceError::permanent(reason));
         }
 
-        // Redeliveries are no progress: they keep coming if the server refuses our acks.
-        if !fetched.is_redelivery {
-            self.stalls.record_message();
-        }
-
+        subscription.watch.record_message();
         let position = position_of(&self.stream, &fetched.message);
         let receipt = NatsReceipt {
             consumer_sequence: fetched.consumer_sequence,

@@ -1,4 +1,4 @@
-//! Asks NATS why no new message arrives, although it answers the pull requests.
+//! Asks NATS about the stalls during which it still answers the pull requests.
 
 use std::{collections::HashMap, sync::Arc};
 
@@ -26,7 +26,30 @@ struct State {
 }
 
 impl Question for ConsumerQuestion {
-    async fn ask(&mut self) -> Answer {
+    async fn ask(&mut self, has_received: bool) -> Answer {
+        if !has_received {
+            match self.inspect_consumer().await {
+                Answer::Sound => {}
+                answer => return answer,
+            }
+        }
+
+        // New messages keep arriving while acks are refused, until they fill `max_ack_pending`.
+        if self.outstanding.do_acks_arrive().await {
+            return Answer::Sound;
+        }
+        let (stream, name) = (&self.consumer.stream_name, &self.consumer.name);
+        Answer::Stalled(format!(
+            "NATS does not confirm this consumer's acknowledgements, so it delivers the same \
+             messages again; allow the NATS user to publish to $JS.ACK.{stream}.{name}.> and \
+             $JS.ACK.*.*.{stream}.{name}.>"
+        ))
+    }
+}
+
+impl ConsumerQuestion {
+    /// Finds out whether the JetStream consumer can deliver messages.
+    async fn inspect_consumer(&self) -> Answer {
         let (stream, name) = (&self.consumer.stream_name, &self.consumer.name);
         let subject = format!("CONSUMER.INFO.{stream}.{name}");
         let no_arguments = HashMap::<(), ()>::new();
@@ -44,14 +67,6 @@ impl Question for ConsumerQuestion {
             return Answer::Stalled(format!(
                 "the JetStream consumer {name:?} is paused; resume it with \
                  `nats consumer resume {stream} {name}`"
-            ));
-        }
-        // In the consumer's state, refused acks look like messages that another process holds.
-        if info.num_ack_pending > 0 && !self.outstanding.do_acks_arrive().await {
-            return Answer::Stalled(format!(
-                "NATS does not confirm this consumer's acknowledgements, so it delivers the same \
-                 messages again; allow the NATS user to publish to $JS.ACK.{stream}.{name}.> and \
-                 $JS.ACK.*.*.{stream}.{name}.>"
             ));
         }
         Answer::Sound

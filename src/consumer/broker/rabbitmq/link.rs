@@ -1,9 +1,10 @@
 //! The connections to RabbitMQ: one that consumes, and one that publishes copies of messages.
 
-use std::fmt;
+use std::{fmt, sync::atomic::AtomicBool};
 
 use lapin::{
-    BasicProperties, Channel, Confirmation, Connection, ConnectionProperties, Consumer,
+    BasicProperties, Channel, Confirmation, Connection, ConnectionProperties, Consumer, ErrorKind,
+    Queue,
     options::{
         BasicAckOptions, BasicConsumeOptions, BasicPublishOptions, BasicQosOptions,
         ConfirmSelectOptions, QueueDeclareOptions,
@@ -14,7 +15,7 @@ use lapin::{
 };
 use tokio::sync::Mutex;
 
-use super::arrivals::Arrivals;
+use super::{ACCESS_REFUSED, arrivals::Arrivals};
 use crate::consumer::BoxError;
 
 /// AMQP's reply code for an orderly close.
@@ -73,8 +74,12 @@ impl Address {
 /// The connections of one subscription. The source and the receipts of its messages share them.
 pub(super) struct Link {
     pub(super) address: Address,
-    pub(super) connection: Connection,
+    connection: Connection,
+    /// The only channel of the connection, which RabbitMQ would close at the user's channel limit.
     channel: Channel,
+    may_inspect_queue: bool,
+    /// Whether the consumer has had room for a message and found none, since the last question.
+    pub(super) has_waited_in_vain: AtomicBool,
     /// Empty unless the consumer keeps an order.
     pub(super) arrivals: Arrivals,
     /// A separate connection for copies. When RabbitMQ is short of memory it blocks connections
@@ -86,13 +91,25 @@ impl Link {
     /// Connects, and checks that the dead-letter queue exists.
     pub(super) async fn open(address: Address) -> lapin::Result<Self> {
         let connection = address.connect().await?;
-        let channel = connection.create_channel().await?;
-        count_consumers(&channel, &address.dead_letter_queue).await?;
+        let mut channel = connection.create_channel().await?;
+        inspect(&channel, &address.dead_letter_queue).await?;
+
+        // A refusal closes the channel, so find out now, while that returns no messages.
+        let may_inspect_queue = match inspect(&channel, &address.queue).await {
+            Ok(_) => true,
+            Err(error) if is_access_refused(&error) => {
+                channel = connection.create_channel().await?;
+                false
+            }
+            Err(error) => return Err(error),
+        };
 
         Ok(Self {
             address,
             connection,
             channel,
+            may_inspect_queue,
+            has_waited_in_vain: AtomicBool::new(false),
             arrivals: Arrivals::default(),
             publisher: Mutex::new(None),
         })
@@ -115,6 +132,18 @@ impl Link {
         self.channel
             .basic_consume(queue, generated_tag, options, arguments)
             .await
+    }
+
+    /// Asks for the state of the queue. Returns `None` if the user may not see it.
+    pub(super) async fn inspect_queue(&self) -> lapin::Result<Option<Queue>> {
+        if self.may_inspect_queue {
+            return inspect(&self.channel, &self.address.queue).await.map(Some);
+        }
+        // This still reveals a silent connection. It would affect only a later subscription.
+        self.channel
+            .basic_qos(1, BasicQosOptions::default())
+            .await?;
+        Ok(None)
     }
 
     /// Whether the channel is open. Once it is closed, the broker has taken back its messages.
@@ -186,14 +215,18 @@ impl Link {
     }
 }
 
-/// Returns how many consumers a queue has. Fails, and closes the channel, if the queue is missing.
-pub(super) async fn count_consumers(channel: &Channel, queue: &str) -> lapin::Result<u32> {
+/// Returns the state of a queue. Fails, and closes the channel, if the queue is missing.
+async fn inspect(channel: &Channel, queue: &str) -> lapin::Result<Queue> {
     let only_check = QueueDeclareOptions {
         passive: true,
         ..QueueDeclareOptions::default()
     };
     let declaration = channel.queue_declare(queue.into(), only_check, FieldTable::default());
-    Ok(declaration.await?.consumer_count())
+    declaration.await
+}
+
+fn is_access_refused(error: &lapin::Error) -> bool {
+    matches!(error.kind(), ErrorKind::ProtocolError(refusal) if refusal.get_id() == ACCESS_REFUSED)
 }
 
 /// Leaves out the URI, which has the password.

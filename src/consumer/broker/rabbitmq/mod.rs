@@ -2,13 +2,18 @@
 //! and a quorum queue counts that against each of them.
 
 mod arrivals;
+mod backlog;
 mod hold_limit;
 mod link;
 mod prefetch;
 mod properties;
 mod question;
 
-use std::{fmt, io, sync::Arc};
+use std::{
+    fmt, io,
+    sync::{Arc, atomic::Ordering},
+    time::Duration,
+};
 
 use futures_util::{StreamExt, future::BoxFuture};
 use lapin::{BasicProperties, ErrorKind, message::Delivery as AmqpMessage, tcp::OwnedTLSConfig};
@@ -23,7 +28,7 @@ use self::{
 use super::{
     delivery::RawDelivery,
     health::Health,
-    receiving::stalls::Stalls,
+    receiving::stalls::{Stalls, Watch},
     retrying::quorum_queue_limits::{BackOfQueue, DeliveryLimit},
     source::{Demand, Receipt, Received, Source, SourceError},
     timeouts::CONNECT_TIMEOUT,
@@ -35,6 +40,9 @@ const DEFAULT_DELIVERY_LIMIT: u32 = 20;
 
 /// Returns are compared with quarters of the limit, so a quarter must be at least 1.
 const MIN_DELIVERY_LIMIT: u32 = 4;
+
+/// How often a consumer that waits for a message notes that. Several fit between two questions.
+const WAIT_INTERVAL: Duration = Duration::from_secs(1);
 
 // Reply codes of AMQP.
 const ACCESS_REFUSED: u16 = 403;
@@ -99,7 +107,21 @@ pub struct RabbitSource {
 struct Subscription {
     link: Arc<Link>,
     messages: lapin::Consumer,
-    _tasks: [AbortOnDropHandle<()>; 2],
+    watch: Watch,
+    _hold_limit: AbortOnDropHandle<()>,
+}
+
+impl Subscription {
+    /// Waits for the next message. A consumer does so only while its prefetch has room, and the
+    /// wait shows that no message lies in lapin's buffer, where we could not count it.
+    async fn next(&mut self) -> Option<lapin::Result<AmqpMessage>> {
+        loop {
+            match timeout(WAIT_INTERVAL, self.messages.next()).await {
+                Ok(next) => return next,
+                Err(_) => self.link.has_waited_in_vain.store(true, Ordering::Relaxed),
+            }
+        }
+    }
 }
 
 impl RabbitSource {
@@ -231,10 +253,8 @@ impl RabbitSource {
         Ok(Subscription {
             link,
             messages,
-            _tasks: [
-                self.stalls.watch(question),
-                AbortOnDropHandle::new(hold_limit),
-            ],
+            watch: self.stalls.watch(question),
+            _hold_limit: AbortOnDropHandle::new(hold_limit),
         })
     }
 
@@ -252,9 +272,10 @@ impl RabbitSource {
                 .subscription
                 .as_mut()
                 .ok_or("not connected to RabbitMQ")?;
-            let next = subscription.messages.next().await;
+            let next = subscription.next().await;
             match next.ok_or("the subscription to the RabbitMQ queue has ended")? {
                 Ok(message) if subscription.link.is_connected() => {
+                    subscription.watch.record_message();
                     return Ok((message, Arc::clone(&subscription.link)));
                 }
                 // The error follows the messages that lapin had buffered.
@@ -340,7 +361,6 @@ impl Source for RabbitSource {
                 continue;
             }
 
-            self.stalls.record_message();
             if self.prefetch.is_ordered() {
                 link.arrivals.add(message.delivery_tag);
             }
@@ -379,8 +399,8 @@ fn is_permanent(error: &lapin::Error) -> bool {
                 ACCESS_REFUSED => !text.contains("exclusive use"),
                 // A queue that exists but whose node is down gets another text.
                 NOT_FOUND => text.contains("no queue"),
-                // A connection limit that is reached, or a virtual host that is down, may pass.
-                NOT_ALLOWED => !text.contains("is reached") && !text.contains("is down"),
+                // A limit of connections or channels, or a virtual host that is down, may pass.
+                NOT_ALLOWED => !text.contains(" reached") && !text.contains("is down"),
                 _ => false,
             }
         }

@@ -48,7 +48,9 @@ impl Prefetch {
     /// Sets the window for a new connection. It starts at 1, because the first message may be the
     /// one that crashed the last run. An ordered consumer needs a constant prefetch and gets all of
     /// it, except during the search for a message that cannot be parsed.
-    pub(super) fn reset_for_connection(&mut self, demand: Demand) {
+    pub(super) fn reset_for_connection(&mut self, mut demand: Demand) {
+        // AMQP allows no more, and the consumer must not see room where the broker has none.
+        demand.prefetch = demand.prefetch.min(u16::MAX.into());
         let is_constant = demand.is_ordered && self.messages_to_search == 0;
         self.window = if is_constant { demand.prefetch } else { 1 };
         self.demand = demand;

@@ -1,5 +1,5 @@
-//! Notices a stall that causes no error: a source that receives nothing asks its broker why. Kafka
-//! has its own way, in `kafka/stalls.rs`.
+//! Notices a stall that causes no error, by asking the broker at regular intervals. Kafka has its
+//! own way, in `kafka/stalls.rs`.
 
 use std::{
     sync::{
@@ -24,15 +24,16 @@ pub(crate) const QUESTION_TIMEOUT: Duration = Duration::from_secs(3);
 /// With this many, a stall is reported after 25 seconds at most.
 const BAD_ANSWERS_IN_A_ROW: u32 = 4;
 
-/// Asks a broker why no message arrives.
+/// Asks a broker whether one subscription is stalled.
 pub(crate) trait Question: Send + 'static {
-    fn ask(&mut self) -> impl Future<Output = Answer> + Send;
+    /// `has_received` says whether a message has arrived since the previous question.
+    fn ask(&mut self, has_received: bool) -> impl Future<Output = Answer> + Send;
 }
 
 pub(crate) enum Answer {
     /// Nothing is wrong. The queue may be empty, or another process may have its messages.
     Sound,
-    /// No message can arrive. The text names the cause and the remedy.
+    /// The subscription does not work. The text names the cause and the remedy.
     Stalled(String),
     /// The question has failed, which changes nothing.
     Unknown,
@@ -42,8 +43,19 @@ pub(crate) enum Answer {
 #[derive(Default)]
 pub(crate) struct Stalls {
     health: Health,
-    has_received: AtomicBool,
     bad_answers: AtomicU32,
+}
+
+/// Asks the questions about one subscription, until it is dropped.
+pub(crate) struct Watch {
+    has_received: Arc<AtomicBool>,
+    _task: AbortOnDropHandle<()>,
+}
+
+impl Watch {
+    pub(crate) fn record_message(&self) {
+        self.has_received.store(true, Ordering::Relaxed);
+    }
 }
 
 impl Stalls {
@@ -54,27 +66,25 @@ impl Stalls {
         })
     }
 
-    /// Records that messages flow, which makes the next question needless.
-    pub(crate) fn record_message(&self) {
-        self.has_received.store(true, Ordering::Relaxed);
+    /// Asks the question after each interval. It has a task of its own, so that it costs a message
+    /// nothing, and a busy handler cannot delay it.
+    pub(crate) fn watch(self: &Arc<Self>, question: impl Question) -> Watch {
+        let has_received = Arc::default();
+        let asking = Arc::clone(self).keep_asking(question, Arc::clone(&has_received));
+        Watch {
+            has_received,
+            _task: AbortOnDropHandle::new(tokio::spawn(asking)),
+        }
     }
 
-    /// Asks the question after each interval without a message, until the handle is dropped. It has
-    /// a task of its own, so that it costs a message nothing, and a busy handler cannot delay it.
-    pub(crate) fn watch(self: &Arc<Self>, mut question: impl Question) -> AbortOnDropHandle<()> {
-        let stalls = Arc::clone(self);
-        AbortOnDropHandle::new(tokio::spawn(async move {
-            let mut ticks = interval_at(Instant::now() + INTERVAL, INTERVAL);
-            ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-            loop {
-                ticks.tick().await;
-                if stalls.has_received.swap(false, Ordering::Relaxed) {
-                    stalls.record(Answer::Sound);
-                } else {
-                    stalls.record(question.ask().await);
-                }
-            }
-        }))
+    async fn keep_asking(self: Arc<Self>, mut question: impl Question, flag: Arc<AtomicBool>) {
+        let mut ticks = interval_at(Instant::now() + INTERVAL, INTERVAL);
+        ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        loop {
+            ticks.tick().await;
+            let has_received = flag.swap(false, Ordering::Relaxed);
+            self.record(question.ask(has_received).await);
+        }
     }
 
     fn record(&self, answer: Answer) {

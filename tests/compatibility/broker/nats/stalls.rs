@@ -104,6 +104,82 @@ async fn refused_acks_a_pause_and_refused_pulls_are_reported_with_their_causes()
     tokio::join!(with_refused_acks(), with_a_pause(), with_refused_pulls());
 }
 
+/// Publishes a message at each interval, and never returns.
+async fn keep_publishing(broker: &Nats, interval: Duration) {
+    for id in 0.. {
+        broker.publish(&numbered(id..id + 1, 1)).await;
+        tokio::time::sleep(interval).await;
+    }
+}
+
+/// If the acks are accepted at first, the proxy later gives them a subject that is not permitted.
+async fn with_refused_acks_and_traffic(interval: Duration, are_accepted_at_first: bool) {
+    let (broker, database) = (start_with_users(10 * PATIENCE).await, prepared().await);
+    let consumer = consumer(&database.pool);
+    let health = consumer.health();
+    let script = async {
+        worked(&database, 1).await;
+        if are_accepted_at_first {
+            broker.proxy.expect("+WPI");
+            let is_asked = async || broker.proxy.has_seen_expected().then_some(());
+            eventually("a request for a confirmation", is_asked).await;
+            let [permitted, refused] = ["$JS.ACK.", "$JS.NOT."].map(Vec::from);
+            broker.proxy.replace_in_requests(permitted, refused);
+        }
+        let is_reported = paused(&health, "publish to $JS.ACK.orders.worker.>");
+        timeout(Duration::from_secs(30), is_reported).await.unwrap();
+    };
+    let user = match are_accepted_at_first {
+        true => "narrow",
+        false => "outdated",
+    };
+    let source = source_of_user(&broker, user).await;
+    tokio::select! {
+        result = consumer.run(source, script, work) => result.unwrap(),
+        () = keep_publishing(&broker, interval) => {}
+    }
+}
+
+#[tokio::test]
+async fn refused_acks_are_reported_however_often_new_messages_arrive() {
+    tokio::join!(
+        with_refused_acks_and_traffic(Duration::from_secs(10), false),
+        with_refused_acks_and_traffic(Duration::from_millis(500), false),
+        with_refused_acks_and_traffic(Duration::from_millis(500), true)
+    );
+}
+
+#[tokio::test]
+#[ignore = "slow"]
+async fn steady_traffic_and_a_slow_handler_stay_working_for_two_minutes() {
+    let with_traffic = async |broker: Nats| {
+        let database = prepared().await;
+        let source = source_of_user(&broker, "narrow").await;
+        tokio::select! {
+            () = stays_working(consumer(&database.pool), source) => {}
+            () = keep_publishing(&broker, Duration::from_millis(500)) => {}
+        }
+    };
+    let with_slow_handler = async {
+        let (broker, database) = (start().await, prepared().await);
+        broker.publish(&numbered(0..40, 40)).await;
+        let consumer = consumer(&database.pool)
+            .with_prefetch(10)
+            .with_timeout(10 * PATIENCE)
+            .with_shutdown_timeout(Duration::ZERO);
+        let health = consumer.health();
+        let watch = never_pauses(&health, Duration::from_secs(120));
+        let slow = async |_, _| pending::<anyhow::Result<()>>().await;
+        let source = broker.source().await;
+        consumer.run(source, watch, slow).await.unwrap();
+    };
+    tokio::join!(
+        with_traffic(start_with_users(10 * PATIENCE).await),
+        with_traffic(start().await),
+        with_slow_handler
+    );
+}
+
 #[tokio::test]
 #[ignore = "slow"]
 async fn an_empty_stream_a_slow_peer_and_a_narrow_user_stay_working_for_two_minutes() {
