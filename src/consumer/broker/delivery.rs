@@ -45,7 +45,7 @@ pub struct Delivery<Id = MessageId> {
     /// The number of this attempt to process the message, starting at 1. It increases when the
     /// handler fails or postpones this message, and not a whole batch. It does not increase for a
     /// failure during a database outage, or for one that a [pause](super#if-every-message-fails)
-    /// does not count. It starts again at 1 if the broker redelivers the message.
+    /// does not count. It can start again at 1 if the broker redelivers the message.
     pub attempt: u32,
     /// The id from the `message-id` property on RabbitMQ, or from the `Nats-Msg-Id` header on NATS.
     /// It is `None` if that value is missing or is not a valid id, and always on Kafka.

@@ -69,8 +69,9 @@ pub enum Status {
     /// - [Every message fails](super#if-every-message-fails).
     /// - Waiting messages have filled the [prefetch](super::Consumer::with_prefetch), so the
     ///   consumer has no room for a new message.
-    /// - A RabbitMQ queue has no leader, or its connection is silent. A JetStream consumer is
-    ///   paused, or NATS refuses its acknowledgements. These take up to 30 seconds to detect.
+    /// - A RabbitMQ queue has no leader or no majority, or its connection is silent. A JetStream
+    ///   consumer is paused, or NATS refuses its acknowledgements. These take up to 30 seconds to
+    ///   detect.
     /// - Kafka has a partial outage: a broker does not answer, a partition cannot be fetched, the
     ///   group has no coordinator or cannot be joined, or offsets cannot be committed. These take
     ///   up to a minute to detect (see `docs/kafka.md`). The consumer processes what it can fetch.

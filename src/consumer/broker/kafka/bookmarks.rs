@@ -212,8 +212,8 @@ impl Bookmark {
         if next.epoch.is_none() && next.offset == log.end {
             self.cursor.next = Some(Position::under_leader(log.end, Some(epoch)));
         }
-        // A new leader may have cut the log, and no further record may arrive to show it. A seek makes
-        // librdkafka verify the position. Under the leader that wrote the last record, none is needed.
+        // A new leader may have cut the log, and no further record may arrive to show it. A seek
+        // makes librdkafka verify the position. The leader that wrote the last record needs none.
         let known = earlier.or(next.epoch_number());
         self.cursor.needs_seek |= known.is_some_and(|known| known != epoch);
         (earlier > Some(epoch)).then_some(Ending::NewClient("the epoch of a leader has fallen"))
@@ -262,11 +262,12 @@ impl Bookmark {
                 );
                 self.move_to(end, State::Reading);
             }
+            // It stays suspended, so that each start ends in the same way.
             Decision::Refuse => {}
             Decision::StartOver(cut) => self.move_to(position, State::Unproven { cut }),
             Decision::HaltAt(cut) => self.halt(cut),
         }
-        // Under `error`, a change that Kafka has not explained ends the run too, but only once.
+        // Under `error`, anything but a cut that Kafka names ends the run.
         (policy == ResetPolicy::Error).then_some(Ending::NoValidOffset(outside))
     }
 
@@ -274,10 +275,8 @@ impl Bookmark {
     /// commit of its own. librdkafka's background commit sends only offsets that have risen.
     pub(super) fn take_change(&mut self) -> Option<(Commit, bool)> {
         let position = self.position()?;
-        let (old, needs_commit) = (
-            self.stored.replace(position),
-            mem::take(&mut self.needs_commit),
-        );
+        let old = self.stored.replace(position);
+        let needs_commit = mem::take(&mut self.needs_commit);
         if old == Some(position) && !needs_commit {
             return None;
         }

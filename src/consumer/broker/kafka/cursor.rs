@@ -181,7 +181,7 @@ impl Cursor {
         })
     }
 
-    /// Notes that librdkafka's offset is outside the log, which may no longer have the last records.
+    /// Notes that librdkafka's offset is outside the log. The last records may be deleted.
     pub(super) fn note_reset(&mut self) {
         self.rereads = false;
     }

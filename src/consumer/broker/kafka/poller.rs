@@ -53,8 +53,8 @@ pub(super) struct Poller<'a> {
 }
 
 impl Poller<'_> {
-    /// Receives records until the buffer is closed, or until the client fails permanently or must be
-    /// replaced. In the last case, returns the reason.
+    /// Receives records until the buffer is closed, or until the client fails permanently or must
+    /// be replaced. In the last case, returns the reason.
     pub(super) fn run(&mut self) -> Result<Option<&'static str>, SourceError> {
         let mut chores_done_at = Instant::now();
         while !self.records.is_closed() {
@@ -128,8 +128,8 @@ impl Poller<'_> {
             .ask(is_urgent, || bookmarks.keys().cloned().collect());
     }
 
-    /// Makes the seeks that are due. One that fails stays due, as it does until librdkafka has begun
-    /// to fetch the partition.
+    /// Makes the seeks that are due. One that fails stays due, as it does until librdkafka has
+    /// begun to fetch the partition.
     fn seek(&self) {
         let mut bookmarks = lock(&self.client.context().bookmarks);
         let mut list = TopicPartitionList::new();

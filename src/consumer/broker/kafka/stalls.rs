@@ -112,10 +112,10 @@ fn not_fetched(partition: &Partition, position: i64, end: i64) -> String {
     format!(
         "the consumer receives nothing from {partition}, although it is at offset {position} and \
          the partition ends at offset {end}. Check the network, whether a quota throttles the \
-         consumer, and whether the partition's leader responds. Only if the topic was created again \
-         on a broker without topic ids, stop all consumers of the group and reset its offsets to \
-         the earliest. A reset delivers the whole topic again, so records that the inbox no longer \
-         remembers are processed twice"
+         consumer, and whether the partition's leader responds. Only if the topic was created \
+         again on a broker without topic ids, stop all consumers of the group and reset its \
+         offsets to the earliest. A reset delivers the whole topic again, so records that the \
+         inbox no longer remembers are processed twice"
     )
 }
 

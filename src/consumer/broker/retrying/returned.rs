@@ -5,6 +5,7 @@ use std::{
     collections::HashMap,
     hash::{DefaultHasher, Hash, Hasher},
     mem,
+    time::Duration,
 };
 
 use tokio::time::Instant;
@@ -19,13 +20,18 @@ use crate::consumer::{
 /// attempts, so all are forgotten at this number.
 const MAX_MESSAGES: usize = 10_000;
 
+/// A message that comes back this long after it was due is more likely a replayed dead letter. It
+/// leaves time for a dozen standbys to hold the message in turn.
+const MAX_ABSENCE: Duration = Duration::from_secs(6 * 60 * 60);
+
 #[derive(Default)]
 pub(crate) struct Returned(HashMap<MessageId, Failures>);
 
 struct Failures {
-    /// Tells messages apart that share an id, as those of two tenants can.
+    /// Tells messages apart that share an id, such as those of two tenants, or a replay.
     fingerprint: u64,
     history: History,
+    attempt: u32,
     due: Instant,
 }
 
@@ -41,6 +47,7 @@ impl Returned {
         let failures = Failures {
             fingerprint: fingerprint(&held.delivery),
             history: mem::take(&mut held.history),
+            attempt: held.delivery.attempt,
             due: held.due,
         };
         self.0.insert(id.clone(), failures);
@@ -51,9 +58,14 @@ impl Returned {
         if let Some(id) = &held.id
             && let Some(failures) = self.0.get(id)
             && failures.fingerprint == fingerprint(&held.delivery)
+            && failures.due.elapsed() < MAX_ABSENCE
         {
             held.history.add_earlier(&failures.history);
-            held.due = held.due.max(failures.due);
+            held.delivery.attempt += failures.attempt - 1;
+            // Near its delivery limit, a message must not sleep through further returns.
+            if !held.limit.is_reached && held.limit.back_of_queue.is_none() {
+                held.due = held.due.max(failures.due);
+            }
             self.0.remove(id);
         }
     }
@@ -61,6 +73,7 @@ impl Returned {
 
 fn fingerprint(delivery: &RawDelivery) -> u64 {
     let mut hasher = DefaultHasher::new();
-    (&delivery.topic, &delivery.key, &delivery.payload).hash(&mut hasher);
+    (&delivery.topic, &delivery.position).hash(&mut hasher);
+    (&delivery.key, &delivery.payload).hash(&mut hasher);
     hasher.finish()
 }

@@ -47,7 +47,15 @@ async fn a_consumer_waits_while_another_process_has_the_last_channel() {
     let other = Connection::connect(&uri, Default::default()).await.unwrap();
     let channel = other.create_channel().await.unwrap();
     // The broker counts a channel a moment after it has opened it.
-    limit_channels(&broker, 1).await;
+    evaluate(format!(
+        r#"IsFull = fun(_) ->
+            timer:sleep(100),
+            rabbit_auth_backend_internal:is_over_channel_limit(<<"{}">>) =/= false
+        end,
+        true = lists:any(IsFull, lists:seq(1, 500))."#,
+        broker.prefix
+    ))
+    .await;
 
     let consumer = consumer(&database.pool);
     let health = consumer.health();

@@ -183,3 +183,27 @@ async fn a_message_that_is_postponed_across_many_restarts_holds_up_no_other() {
     run.await.unwrap();
     assert_eq!(broker.declare(DEAD_LETTERS).await, 0);
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_message_that_waits_for_a_retry_survives_twenty_lost_connections() {
+    let (broker, database) = (start().await, prepared().await);
+    broker.publish(&poison(0..1)).await;
+    let consumer = consumer(&database.pool).with_backoff(10 * PATIENCE, 10 * PATIENCE);
+    let health = consumer.health();
+    let script = async {
+        for round in 0..20 {
+            broker.publish(&numbered(round..round + 1, 1)).await;
+            worked(&database, round + 1).await;
+            broker.set_reachable(false);
+            let is_revoked = async || (health.waiting().messages == 0).then_some(());
+            eventually("the return of the message", is_revoked).await;
+            broker.set_reachable(true);
+        }
+    };
+    let source = broker.source().await;
+    consumer.run(source, script, work).await.unwrap();
+
+    assert_eq!(broker.declare(DEAD_LETTERS).await, 0);
+    let is_back = async || (broker.unacknowledged().await > 0).then_some(());
+    eventually("the message in its queue", is_back).await;
+}

@@ -167,9 +167,14 @@ async fn a_new_leader_that_has_not_compacted_its_log_causes_no_rewind_during_a_b
             confirmation.await.unwrap().unwrap();
         }
     }
-    let size = |node: &Node| {
+    let size = |node: &Node| -> u64 {
         let log = node::log_file(node.folder.path(), &topic, 0);
-        std::fs::metadata(log).map_or(u64::MAX, |file| file.len())
+        let files = std::fs::read_dir(log.parent().unwrap()).unwrap().flatten();
+        let segments = files.filter(|file| file.path().extension() == log.extension());
+        segments
+            .flat_map(|file| file.metadata())
+            .map(|it| it.len())
+            .sum()
     };
     let is_compacted = async || (size(&nodes[0]) < size(&nodes[1]) / 2).then_some(());
     eventually("the compaction on the leader alone", is_compacted).await;
