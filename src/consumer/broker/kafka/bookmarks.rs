@@ -184,7 +184,10 @@ impl Bookmark {
 
         let mut ending = None;
         if let Some(log) = survey.log(&self.partition) {
-            if let State::Suspended { cut } = self.state {
+            // Without an answer about the id, this could be the log of another topic.
+            if let State::Suspended { cut } = self.state
+                && survey.topic_ids.contains_key(&self.partition.topic)
+            {
                 ending = self.choose_start(cut, log, policy);
             }
             ending = ending.or(self.compare_leader(log));

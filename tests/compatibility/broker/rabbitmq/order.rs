@@ -275,7 +275,7 @@ async fn retry_every_seven_minutes(processes: usize) -> usize {
             }
             skip_minutes(7).await;
         }
-        assert!(is_dead(), "no dead letter after {} retries", retries());
+        assert!(is_dead(), "{:#?}", logged(&log, ""));
         worked(&database, 1).await;
         stop.cancel();
     };
