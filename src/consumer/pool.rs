@@ -10,7 +10,7 @@ use sqlx::{PgConnection, PgPool, Postgres, pool::PoolConnection};
 use tokio::{runtime::Handle, time::timeout};
 
 /// A connection that does not answer the pool's ping in this time is closed.
-const PING_TIMEOUT: Duration = Duration::from_secs(5);
+pub(super) const PING_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A connection of the pool. After a drop, it is back there or closed within [`PING_TIMEOUT`].
 #[derive(Debug)]

@@ -5,9 +5,18 @@
 mod handler;
 mod mark;
 mod nesting;
+#[cfg(feature = "broker")]
+mod series;
 
-use std::{sync::Arc, time::Duration};
+use std::{
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
+    time::Duration,
+};
 
+use futures_util::FutureExt;
 use sqlx::{
     AssertSqlSafe, Connection, Executor, PgConnection, PgPool, Postgres, Row, SqlSafeStr,
     Transaction, postgres::PgTransactionManager,
@@ -15,7 +24,7 @@ use sqlx::{
 use sqlx_core::transaction::TransactionManager;
 use tokio::{
     sync::{Mutex, OwnedMutexGuard},
-    time::timeout,
+    time::{Instant, timeout},
 };
 
 pub use self::handler::HandlerTransaction;
@@ -72,14 +81,16 @@ impl HandlerTransaction {
     }
 }
 
-/// A pooled connection with an open transaction, which is rolled back on drop. Each commit begins
-/// the next transaction, so a busy consumer needs no round trip for BEGIN or for the pool.
+/// A pooled connection with an open transaction, which is rolled back on drop. A broker's consumer
+/// uses it for a whole series of transactions, as `series.rs` describes.
 pub(super) struct Lease {
     connection: SharedConnection,
     /// The statements that start each transaction.
     settings: String,
-    /// Whether the transactions after the first one are used.
-    is_series: bool,
+    /// Whether a message waits for the next transaction. Only a series has one.
+    has_backlog: Option<Arc<AtomicBool>>,
+    /// When the transaction's BEGIN was sent. `None` between two transactions of a series.
+    begun_at: Option<Instant>,
     is_marked: bool,
     /// Whether a commit may mark the next transaction. The mark takes a snapshot, and under any
     /// level but READ COMMITTED the next message would have to use that.
@@ -114,13 +125,15 @@ impl Lease {
         let limits = known.get_or_read(pool, &mut connection).await;
         let settings = settings(limits.map_err(|error| Error::from_stage(Stage::Begin, error))?);
         let statement = AssertSqlSafe(format!("begin; {settings} {}", mark::SET)).into_sql_str();
+        let begun_at = Some(Instant::now());
         PgTransactionManager::begin(&mut connection, Some(statement))
             .await
             .map_err(|error| Error::from_stage(Stage::Begin, error))?;
         Ok(Self {
             connection: SharedConnection(Arc::new(Mutex::new(connection))),
             settings,
-            is_series: false,
+            has_backlog: None,
+            begun_at,
             is_marked: true,
             marks_in_advance: false,
             is_in_use: false,
@@ -128,11 +141,8 @@ impl Lease {
         })
     }
 
-    /// Makes each commit start another transaction with the same settings.
-    #[cfg(feature = "broker")]
-    pub(super) fn into_series(mut self) -> Self {
-        self.is_series = true;
-        self
+    fn is_series(&self) -> bool {
+        self.has_backlog.is_some()
     }
 
     /// Gives the transaction its mark and its spare level of [`nesting`], unless it has them.
@@ -151,7 +161,7 @@ impl Lease {
             // The savepoint goes at once. In a subtransaction, the `xmin` of the handler's rows
             // would differ from the id of their transaction.
             let mut sql = nesting::RELEASE_SAVEPOINT.to_owned();
-            if self.is_series {
+            if self.is_series() {
                 sql += "; show transaction_isolation";
             }
             for row in connection.fetch_all(AssertSqlSafe(sql)).await? {
@@ -175,7 +185,7 @@ impl Lease {
         self.share().lend()
     }
 
-    /// Checks the mark, commits, and prepares the next transaction, all in one round trip.
+    /// Checks the mark and commits. In a backlog, the same round trip begins the next transaction.
     pub(super) async fn commit(&mut self) -> Result<(), Error> {
         // Without a mark, no handler has run.
         let check = if self.is_marked {
@@ -183,19 +193,23 @@ impl Lease {
         } else {
             "select"
         };
-        let next = if self.is_series {
-            &self.settings
-        } else {
-            &await_rollback_sql()
+        let now = Instant::now();
+        let (commit, begun_at) = match &self.has_backlog {
+            None => (format!("{COMMIT}; {}", await_rollback_sql()), Some(now)),
+            Some(has_backlog) if has_backlog.load(Ordering::Relaxed) => {
+                let mark = if self.marks_in_advance { mark::SET } else { "" };
+                (format!("{COMMIT}; {} {mark}", self.settings), Some(now))
+            }
+            // After a handler, the check has already failed outside a transaction.
+            Some(_) => ("commit".to_owned(), None),
         };
-        let next_mark = if self.marks_in_advance { mark::SET } else { "" };
-        let statement = format!("{check}; {COMMIT}; {next} {next_mark}");
 
         let mut transaction = self.transaction()?;
         self.is_committing = true;
-        let result = send_commit(&mut transaction, statement).await;
+        let result = send_commit(&mut transaction, format!("{check}; {commit}")).await;
         self.is_committing = false;
         result?;
+        self.begun_at = begun_at;
         self.is_marked = self.marks_in_advance;
         self.is_in_use = false;
         Ok(())
@@ -230,13 +244,15 @@ impl Lease {
 
 impl Drop for Lease {
     fn drop(&mut self) {
-        // No statement is running, so it is enough to queue the rollback. Otherwise a task waits
-        // for the connection and for the server's answer.
-        if !self.is_in_use
+        // In a transaction without a running statement, it is enough to queue the rollback.
+        // Otherwise a task waits for the connection and for the server's answer.
+        let has_transaction = self.begun_at.is_some();
+        if has_transaction
+            && !self.is_in_use
             && let Ok(mut connection) = self.connection.0.try_lock()
         {
-            if self.is_series && nesting::has_spare_level(&connection) {
-                nesting::send_savepoint(&mut connection);
+            if self.is_series() && nesting::has_spare_level(&connection) {
+                send_unanswered(&mut connection, nesting::RESTORE_SAVEPOINT);
             }
             nesting::queue_rollback(&mut connection);
             return;
@@ -247,7 +263,11 @@ impl Drop for Lease {
             let shared = Arc::clone(&self.connection.0);
             runtime.spawn(async move {
                 let mut connection = shared.lock().await;
-                roll_back_or_close(&mut connection).await
+                if has_transaction {
+                    let _closed_if_failed = roll_back_or_close(&mut connection).await;
+                } else {
+                    reset_count_or_close(&mut connection).await;
+                }
             });
         }
     }
@@ -297,9 +317,24 @@ async fn roll_back(connection: &mut PgConnection) -> sqlx::Result<()> {
     finish_requests(connection).await
 }
 
+/// Brings sqlx's count of levels back to zero on a connection that has no transaction. Only a
+/// rollback lowers that count, so this begins a transaction for it.
+async fn reset_count_or_close(connection: &mut PooledConnection) {
+    let statement = AssertSqlSafe(format!("begin; {}", await_rollback_sql()));
+    match timeout(ROLLBACK_TIMEOUT, connection.execute(statement)).await {
+        Ok(Ok(_)) => nesting::queue_rollback(connection),
+        Ok(Err(_)) | Err(_) => connection.close_on_drop(),
+    }
+}
+
 /// The statements that start a transaction whose only purpose is that sqlx can roll it back.
 fn await_rollback_sql() -> String {
     time_limit::empty_transaction_sql() + nesting::RESTORE_SAVEPOINT
+}
+
+/// Sends a statement on a connection that owes no answer. The connection's next use reads this one.
+fn send_unanswered(connection: &mut PgConnection, statement: &'static str) {
+    let _unanswered = connection.execute(statement).now_or_never();
 }
 
 /// Sends what sqlx has queued, and waits for all answers. Ignores the errors of those statements.
@@ -339,7 +374,7 @@ pub async fn commit(mut transaction: Transaction<'static, Postgres>) -> Result<(
     send_commit(&mut transaction, statement).await
 }
 
-/// Runs a statement that contains [`COMMIT`], and classifies its error as that of a commit.
+/// Runs a statement that commits, and classifies its error as that of a commit.
 async fn send_commit(connection: &mut PgConnection, statement: String) -> Result<(), Error> {
     match connection.execute(AssertSqlSafe(statement)).await {
         Ok(_) => Ok(()),

@@ -537,6 +537,7 @@ impl Consumer {
             pause: Mutex::new(pause),
             refused_dead_letters: Mutex::default(),
             stuck_logged_at: Mutex::new(Instant::now()),
+            has_backlog: Default::default(),
         };
         let pool = &self.settings.pool;
         tokio::select! {

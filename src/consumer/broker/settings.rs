@@ -9,7 +9,7 @@ use super::{
     delivery::Delivery, receiving::id_source::IdSource, retrying::retry_limits::RetryPolicy,
     source::Demand,
 };
-use crate::consumer::{BoxError, Error, Inbox, transaction::Lease};
+use crate::consumer::{BoxError, Inbox};
 
 // The methods of `Consumer` document these defaults.
 const MAX_DEFAULT_CONCURRENCY: usize = 10;
@@ -75,10 +75,5 @@ impl Settings {
             pause_threshold: Some(DEFAULT_PAUSE_THRESHOLD),
             shutdown_timeout: DEFAULT_SHUTDOWN_TIMEOUT,
         }
-    }
-
-    /// Begins a series of transactions with these settings.
-    pub(crate) async fn begin_transaction(&self) -> Result<Lease, Error> {
-        Ok(self.inbox.begin(&self.pool).await?.into_series())
     }
 }

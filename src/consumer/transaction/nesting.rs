@@ -4,8 +4,7 @@
 //! So a handler runs at a spare level of sqlx's count, which absorbs that rollback. Only a
 //! savepoint raises the count, but the count stays after the server has released that savepoint.
 
-use futures_util::FutureExt;
-use sqlx::{Connection, Executor, PgConnection, postgres::PgTransactionManager};
+use sqlx::{Connection, PgConnection, postgres::PgTransactionManager};
 use sqlx_core::transaction::TransactionManager;
 
 /// Creates the savepoint to which sqlx rolls back when it leaves the spare level.
@@ -19,11 +18,6 @@ pub(super) fn has_spare_level(connection: &PgConnection) -> bool {
 
 pub(super) async fn add_spare_level(connection: &mut PgConnection) -> sqlx::Result<()> {
     PgTransactionManager::begin(connection, None).await
-}
-
-/// Sends [`RESTORE_SAVEPOINT`] on an idle connection. The connection's next use reads the answer.
-pub(super) fn send_savepoint(connection: &mut PgConnection) {
-    let _unanswered = connection.execute(RESTORE_SAVEPOINT).now_or_never();
 }
 
 /// Makes sqlx send ROLLBACK before the next statement, for each level.

@@ -3,6 +3,7 @@
 
 pub(crate) use std::{future::pending, ops::Range, time::Duration};
 
+use inboxd::consumer::broker::{MemoryReceipt, MemorySource, Received};
 pub(crate) use inboxd::consumer::{
     Failure, HandlerTransaction, Inbox,
     broker::{
@@ -60,6 +61,37 @@ pub(crate) fn message(id: impl ToString, payload: &str) -> RawDelivery {
 pub(crate) fn numbered(ids: Range<usize>, keys: usize) -> Vec<RawDelivery> {
     ids.map(|id| message(id, "sound").with_header("key", (id % keys).to_string()))
         .collect()
+}
+
+/// Two messages with one key. If the first is postponed, the second stays in the consumer's queue,
+/// so that each commit expects a further message.
+pub(crate) fn blocked_key() -> Vec<RawDelivery> {
+    let blocked = |id| message(id, "postponed").with_header("key", "blocked");
+    vec![blocked("first"), blocked("second")]
+}
+
+/// A source that awaits a call of its function before each delivery, and before its end.
+pub(crate) struct Paced<P>(pub(crate) MemorySource, pub(crate) P);
+
+impl<P, F> Source for Paced<P>
+where
+    P: FnMut() -> F + Send,
+    F: Future<Output = ()> + Send,
+{
+    const SYSTEM: &'static str = "paced";
+
+    type Receipt = MemoryReceipt;
+
+    async fn connect(&mut self, _: Demand) -> Result<(), SourceError> {
+        Ok(())
+    }
+
+    async fn next(&mut self) -> Result<Option<Received<MemoryReceipt>>, SourceError> {
+        (self.1)().await;
+        self.0.next().await
+    }
+
+    async fn close(self) {}
 }
 
 pub(crate) fn key(delivery: &Delivery) -> Option<String> {

@@ -92,7 +92,7 @@ async fn check_at_start(settings: &mut Settings) -> Result<(), Error> {
 
 /// Registers the name again, because the table may have been adopted since the consumer started.
 async fn check_while_running(settings: &Settings) -> Result<(), Error> {
-    let mut lease = settings.begin_transaction().await?;
+    let mut lease = settings.inbox.begin(&settings.pool).await?;
     let check = async {
         let mut transaction = lease.transaction()?;
         names::register(settings, &mut transaction).await?;

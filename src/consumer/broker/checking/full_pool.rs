@@ -45,7 +45,7 @@ pub(super) async fn is_busy(pool: &PgPool) -> bool {
 }
 
 /// Whether the pool has no idle connection, and may open no further one.
-fn is_full(pool: &PgPool) -> bool {
+pub(crate) fn is_full(pool: &PgPool) -> bool {
     pool.num_idle() == 0 && pool.size() >= pool.options().get_max_connections()
 }
 

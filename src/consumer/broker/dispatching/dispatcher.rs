@@ -2,7 +2,7 @@
 //! only after its transaction has committed or its dead letter is confirmed, and it counts towards
 //! the prefetch until that acknowledgement has ended.
 
-use std::{pin::pin, time::Duration};
+use std::{pin::pin, sync::atomic::Ordering, time::Duration};
 
 use futures_util::{
     FutureExt, Stream, StreamExt, TryStreamExt,
@@ -13,7 +13,8 @@ use tokio::time::{Instant, interval, sleep_until};
 
 use super::{
     queue::{Held, Queue},
-    worker::{Ending, SpareLease, Worker},
+    spare_leases::SpareLeases,
+    worker::{Ending, Worker},
 };
 use crate::consumer::{
     BoxError, Error, HandlerTransaction,
@@ -28,11 +29,6 @@ use crate::consumer::{
     },
     lock,
 };
-
-/// A busy consumer returns its connection to the pool after this long, so others are not starved.
-/// That costs four round trips. It does so even if the pool has idle connections, because a lease
-/// also occupies a session of a pooler such as PgBouncer, whose queue cannot be seen from here.
-const LEASE_TIME: Duration = Duration::from_millis(100);
 
 /// How often the health is updated, and messages that the broker has taken back are dropped.
 const SWEEP_INTERVAL: Duration = Duration::from_millis(250);
@@ -65,8 +61,7 @@ pub(crate) struct Dispatcher<'a, R> {
     window_bytes: usize,
     /// The number of attempts in progress.
     running: usize,
-    /// The connection of the batch that has just committed, for the next one.
-    spare_lease: Option<SpareLease>,
+    spare_leases: SpareLeases,
     has_source_ended: bool,
     /// Whether the loop has seen the shutdown. It then receives nothing more.
     is_stopping: bool,
@@ -84,7 +79,7 @@ impl<'a, R: Receipt> Dispatcher<'a, R> {
             window: settings.demand.prefetch,
             window_bytes: settings.demand.prefetch_bytes,
             running: 0,
-            spare_lease: None,
+            spare_leases: SpareLeases::default(),
             has_source_ended: false,
             is_stopping: false,
         }
@@ -112,15 +107,16 @@ impl<'a, R: Receipt> Dispatcher<'a, R> {
 
         loop {
             while let Some((mut batch, attempt)) = self.start_batch() {
-                let lease = self.spare_lease.take();
+                let lease = self.spare_leases.take();
                 let handler = handler.clone();
                 attempts.push(async move {
                     let ending = worker.attempt(&mut batch, attempt, lease, handler).await;
                     (batch, ending)
                 });
             }
-            // Release an unused connection, so that it does not sit idle in transaction.
-            self.spare_lease = None;
+            let has_backlog = self.queue.has_backlog();
+            worker.has_backlog.store(has_backlog, Ordering::Relaxed);
+            let lease_expires_at = self.spare_leases.keep_waiting(&self.settings.pool);
             // If each turn finished only one ack, they would pile up and fill the prefetch.
             while let Some(load) = acks.next().now_or_never().flatten() {
                 self.finish_ack(load);
@@ -130,7 +126,8 @@ impl<'a, R: Receipt> Dispatcher<'a, R> {
             }
 
             let wants_delivery = self.can_receive() && !self.is_stopping;
-            let batch_is_due = OptionFuture::from(self.next_batch_at().map(sleep_until));
+            let deadlines = [self.next_batch_at(), lease_expires_at];
+            let deadline = deadlines.into_iter().flatten().min();
             tokio::select! {
                 Some((batch, ending)) = attempts.next() => {
                     if let Some(settled) = self.finish_batch(batch, ending)? {
@@ -143,8 +140,8 @@ impl<'a, R: Receipt> Dispatcher<'a, R> {
                     self.enqueue_available(&mut deliveries)?;
                 }
                 Some(load) = acks.next() => self.finish_ack(load),
-                // The next turn starts the batch.
-                Some(()) = batch_is_due => {}
+                // The next turn starts the batch, or releases the connection.
+                Some(()) = OptionFuture::from(deadline.map(sleep_until)) => {}
                 _ = sweep.tick() => self.sweep(),
                 () = &mut shutdown, if !self.is_stopping => {
                     self.is_stopping = true;
@@ -211,7 +208,7 @@ impl<'a, R: Receipt> Dispatcher<'a, R> {
         match ending {
             Ending::Settled(lease) => {
                 self.health.resolve(Problem::PrefetchFull);
-                self.spare_lease = lease.filter(|lease| lease.acquired_at.elapsed() < LEASE_TIME);
+                self.spare_leases.push(lease);
                 self.queue.mark_settled(&batch);
                 Ok(Some(batch))
             }

@@ -6,4 +6,5 @@ mod handlers;
 pub(super) mod progress;
 pub(super) mod queue;
 pub(super) mod span;
+mod spare_leases;
 pub(super) mod worker;

@@ -57,6 +57,7 @@ pub(crate) struct Held<R> {
     /// The size of the largest batch that this message may join. It shrinks after a batch fails.
     pub(crate) max_batch: usize,
     pub(crate) history: History,
+    pub(crate) arrived_at: Instant,
     /// When the message may be processed: its arrival time, or the end of its pause before a retry.
     pub(crate) due: Instant,
     /// A message without an ordering key never waits for another message.
@@ -156,6 +157,11 @@ impl<R: Receipt> Queue<R> {
         self.arrivals.is_empty()
     }
 
+    /// Whether a message waits for its turn, and not for a retry.
+    pub(crate) fn has_backlog(&self) -> bool {
+        self.waiting > self.asleep.len()
+    }
+
     /// Whether the message with this number is still queued or being processed.
     pub(crate) fn holds(&self, number: u64) -> bool {
         self.arrivals.contains_key(&number)
@@ -201,6 +207,7 @@ impl<R: Receipt> Queue<R> {
             dead_letter_reason: None,
             max_batch,
             history: History::default(),
+            arrived_at: now,
             due: now,
             ordering_key: arrival.ordering_key,
             number: self.last_number,

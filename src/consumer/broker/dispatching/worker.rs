@@ -1,12 +1,18 @@
 //! One attempt to process a batch in a transaction, or to dead-letter a message. A message is
 //! "settled", and may be acknowledged, only once the commit or the dead letter is confirmed.
 
-use std::{collections::BTreeMap, sync::Mutex, time::Duration};
+use std::{
+    collections::BTreeMap,
+    sync::{Arc, Mutex, atomic::AtomicBool},
+    time::Duration,
+};
 
 use tokio::time::{Instant, sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
-use super::{handlers::Handlers, progress::Progress, queue::Held, span::Spans};
+use super::{
+    handlers::Handlers, progress::Progress, queue::Held, span::Spans, spare_leases::SpareLease,
+};
 use crate::consumer::{
     BoxError, Error, ErrorKind, HandlerTransaction, Message, MessageId,
     batch::{self, Evidence},
@@ -46,6 +52,8 @@ pub(crate) struct Worker<'a> {
     pub(crate) refused_dead_letters: Mutex<BTreeMap<u64, String>>,
     /// When a stuck message was last logged, or else when the run began.
     pub(crate) stuck_logged_at: Mutex<Instant>,
+    /// Whether a message waits in the queue. The dispatcher sets this, and each commit reads it.
+    pub(crate) has_backlog: Arc<AtomicBool>,
 }
 
 /// How an attempt has ended.
@@ -56,12 +64,6 @@ pub(crate) enum Ending {
     Again,
     /// The run must end with this error.
     Fatal(Error),
-}
-
-/// The connection of a batch that has committed, on which the next transaction has already begun.
-pub(crate) struct SpareLease {
-    lease: Lease,
-    pub(crate) acquired_at: Instant,
 }
 
 /// An attempt that has failed.
@@ -157,7 +159,7 @@ impl Worker<'_> {
         self.process(batch, attempt, spare_lease, handler).await
     }
 
-    /// Processes a batch in one transaction. Without a spare lease, it begins a new one.
+    /// Processes a batch in one transaction.
     async fn process<R, F>(
         &self,
         batch: &mut [Held<R>],
@@ -169,12 +171,10 @@ impl Worker<'_> {
         R: Receipt,
         F: Future<Output = Result<(), BoxError>>,
     {
-        let (lease, acquired_at) = match spare_lease {
-            Some(spare) => (Ok(spare.lease), spare.acquired_at),
-            None => tokio::select! {
-                lease = self.settings.begin_transaction() => (lease, Instant::now()),
-                () = self.stopping.cancelled() => return Ending::Again,
-            },
+        let arrived_at = batch.iter().map(|held| held.arrived_at).max();
+        let begin = self.begin(spare_lease, arrived_at.unwrap_or_else(Instant::now));
+        let Some((lease, acquired_at)) = self.stopping.run_until_cancelled(begin).await else {
+            return Ending::Again;
         };
         // The broker may have taken a message back during the wait for a connection, and another
         // consumer may have it by now.
@@ -194,10 +194,27 @@ impl Worker<'_> {
         match result {
             Ok((lease, processed)) => {
                 self.record_commit(processed, attempt);
-                Ending::Settled(Some(SpareLease { lease, acquired_at }))
+                Ending::Settled(Some(SpareLease::new(lease, acquired_at)))
             }
             Err(failed) => self.handle_failure(batch, &spans, failed, attempt).await,
         }
+    }
+
+    /// Begins a transaction on the spare lease if its connection still works, and otherwise on a
+    /// new one. Also returns when the lease was acquired.
+    async fn begin(
+        &self,
+        spare_lease: Option<SpareLease>,
+        arrived_at: Instant,
+    ) -> (Result<Lease, Error>, Instant) {
+        if let Some(spare) = spare_lease
+            && let Some((lease, acquired_at)) = spare.resume(arrived_at).await
+        {
+            return (Ok(lease), acquired_at);
+        }
+        let lease = self.settings.inbox.begin(&self.settings.pool).await;
+        let series = lease.map(|lease| lease.into_series(Arc::clone(&self.has_backlog)));
+        (series, Instant::now())
     }
 
     /// Runs the inbox's transaction with a time limit, and calls the handler for the new messages.
