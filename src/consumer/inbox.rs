@@ -146,8 +146,8 @@ impl Inbox {
     /// The library sets this value as the `lock_timeout` of each transaction that it begins for
     /// this inbox, as in [`Inbox::process`]. The limit therefore also applies to the handler's
     /// statements. It does not apply to [`Inbox::claim`], which runs in your own transaction.
-    /// It is at most half of the transaction's [time limit](Inbox::with_timeout), and of the
-    /// server's `statement_timeout`.
+    /// It is at most a third of the transaction's [time limit](Inbox::with_timeout), and of the
+    /// server's `statement_timeout` and `transaction_timeout`.
     #[must_use]
     pub fn with_lock_timeout(mut self, timeout: Duration) -> Self {
         self.lock_timeout = timeout;

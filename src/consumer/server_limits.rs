@@ -14,6 +14,8 @@ use super::{
     time_limit::{self, IDLE_SETTING, STATEMENT_SETTING},
 };
 
+const TRANSACTION_SETTING: &str = "transaction_timeout";
+
 /// A role's settings can change, and so can the server after a failover.
 const READING_LIFETIME: Duration = Duration::from_secs(60);
 
@@ -22,16 +24,18 @@ const READING_LIFETIME: Duration = Duration::from_secs(60);
 pub(super) struct ServerLimits {
     statement: Option<Duration>,
     idle_in_transaction: Option<Duration>,
+    /// PostgreSQL has this limit since version 17.
+    transaction: Option<Duration>,
 }
 
 impl ServerLimits {
     async fn read(connection: &mut PgConnection) -> sqlx::Result<Self> {
-        let [statement, idle] = [STATEMENT_SETTING, IDLE_SETTING].map(|name| {
-            let limit = format!("pg_catalog.current_setting('{name}')::interval");
-            format!("(extract(epoch from {limit}) * 1000)::int")
+        let columns = [STATEMENT_SETTING, IDLE_SETTING, TRANSACTION_SETTING].map(|name| {
+            let limit = format!("pg_catalog.current_setting('{name}', true)::interval");
+            format!("coalesce((extract(epoch from {limit}) * 1000)::int, 0)")
         });
         // A simple query prepares nothing, so it works through a pooler without a transaction.
-        let query = AssertSqlSafe(format!("select {statement}, {idle}"));
+        let query = AssertSqlSafe(format!("select {}", columns.join(", ")));
         let row = connection.fetch_one(query).await?;
 
         let limit = |milliseconds: i32| {
@@ -40,13 +44,16 @@ impl ServerLimits {
         Ok(Self {
             statement: limit(row.try_get(0)?),
             idle_in_transaction: limit(row.try_get(1)?),
+            transaction: limit(row.try_get(2)?),
         })
     }
 
-    /// Half of the other time limits. Otherwise one of those could end a lock wait first, which
-    /// would look like the fault of a slow message.
+    /// A third of the other time limits. Otherwise one of those could end a lock wait first, which
+    /// would look like the fault of a slow message. Half is too much, because a statement can wait
+    /// twice for one row: behind another waiter, and then for the row's owner.
     pub(super) fn longest_lock_wait(self, limit: Duration) -> Duration {
-        limit.min(self.statement.unwrap_or(limit)) / 2
+        let of_server = [self.statement, self.transaction].into_iter().flatten();
+        of_server.fold(limit, Duration::min) / 3
     }
 
     /// The statements that make the server end a statement or a transaction that the client has

@@ -224,6 +224,66 @@ async fn a_slow_handler_that_the_server_ends_is_not_taken_for_an_outage() {
     }
 }
 
+/// Lets two messages wait for one locked row, for longer than `limit`. The second waits twice in
+/// one statement: for the first message's place in the queue, and then for the row.
+async fn assert_locked_row_uses_no_attempt(
+    database: &Database,
+    consumer: Consumer,
+    limit: Duration,
+) {
+    database
+        .execute("create table stock as select 2 as amount")
+        .await;
+    let mut owner = database.connect().await;
+    let lock = "begin; select from stock for update";
+    owner.execute(lock).await.unwrap();
+
+    let calls = AtomicUsize::new(0);
+    let handler = async |mut transaction: HandlerTransaction, delivery| {
+        calls.fetch_add(1, Ordering::SeqCst);
+        transaction.execute("select pg_sleep(0.1)").await?;
+        transaction
+            .execute("update stock set amount = amount - 1")
+            .await?;
+        work(transaction, delivery).await
+    };
+    let release = async {
+        let have_begun = async || (calls.load(Ordering::SeqCst) >= 2).then_some(());
+        eventually("both handlers", have_begun).await;
+        tokio::time::sleep(limit).await;
+        owner.execute("commit").await.unwrap();
+    };
+    let consume = consume(consumer.with_attempts(1), numbered(0..2, 1), handler);
+    assert_eq!(tokio::join!(consume, release).0, [""; 0]);
+    assert_worked_once_in_order(database, 2).await;
+}
+
+/// A consumer whose own lock timeout is longer than any other limit.
+fn patient_consumer(pool: &PgPool) -> Consumer {
+    consumer_of("billing", inbox("inbox").with_lock_timeout(PATIENCE), pool)
+}
+
+#[tokio::test]
+#[ignore = "slow"]
+async fn a_wait_for_a_locked_row_ends_before_the_transaction_timeout_of_the_server() {
+    let database = prepared().await;
+    if database.lacks("transaction_timeout", 17).await {
+        return;
+    }
+    let limit = [("transaction_timeout", "6s")];
+    let pool = PgPool::connect_lazy_with(database.options.clone().options(limit));
+    let consumer = patient_consumer(&pool);
+    assert_locked_row_uses_no_attempt(&database, consumer, Duration::from_secs(7)).await;
+}
+
+#[tokio::test]
+#[ignore = "slow"]
+async fn a_wait_for_a_locked_row_ends_before_the_time_limit_of_the_consumer() {
+    let database = prepared().await;
+    let consumer = patient_consumer(&database.pool).with_timeout(Duration::from_secs(6));
+    assert_locked_row_uses_no_attempt(&database, consumer, Duration::from_secs(7)).await;
+}
+
 /// A pool on the server's Unix socket, whose sessions end after half a second without a statement.
 fn impatient_socket_pool(server: &Server, database: &Database) -> PgPool {
     let limit = [("idle_in_transaction_session_timeout", "500")];
