@@ -16,6 +16,9 @@ const MISSING_INBOX_REMEDY: &str =
 const POOL_TIMEOUT_REMEDY: &str = "check whether the server accepts new connections, and whether \
     the pool's connections are all in use or have gone silent";
 
+pub(super) const SESSION_TIMEOUT_REMEDY: &str = "make the handler faster, or raise \
+    idle_in_transaction_session_timeout or transaction_timeout for the consumer's role";
+
 /// The error that is returned when a message could not be processed.
 ///
 /// The handler's work and the message's inbox row are rolled back, unless the kind is
@@ -78,7 +81,11 @@ impl Error {
     /// Creates an error whose kind follows from its cause, and from the stage that has failed.
     pub(super) fn from_stage(stage: Stage, cause: impl Into<BoxError>) -> Self {
         let cause = cause.into();
-        Self::new(classify::kind_of(stage, &*cause), cause)
+        let mut error = Self::new(classify::kind_of(stage, &*cause), cause);
+        if error.is_session_timeout() {
+            error.remedy = Some(SESSION_TIMEOUT_REMEDY);
+        }
+        error
     }
 
     /// Classifies the failure of one of the library's own statements, such as a claim. Do not use
@@ -111,6 +118,16 @@ impl Error {
     /// The name of the table that the server's error concerns, without its schema.
     pub(super) fn table(&self) -> Option<&str> {
         causes::server_error(&*self.cause)?.table()
+    }
+
+    /// Whether the cause is an error that the database has sent.
+    pub(super) fn is_from_server(&self) -> bool {
+        causes::server_error(&*self.cause).is_some()
+    }
+
+    /// Whether the server says that it has ended the session because the handler was too slow.
+    pub(super) fn is_session_timeout(&self) -> bool {
+        self.kind == ErrorKind::TimedOut && self.is_from_server()
     }
 
     pub(super) fn is_statement_timeout(&self) -> bool {

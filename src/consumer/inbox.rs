@@ -158,9 +158,10 @@ impl Inbox {
     /// is one minute, so **raise it if a handler can take longer**. The wait for a connection does
     /// not count, and neither does an earlier attempt.
     ///
-    /// A handler that is still running at the limit is cancelled, and counts as failed. If the
-    /// database has not answered 10 seconds later, the error is [`ErrorKind::Unavailable`], or
-    /// [`ErrorKind::CommitUnknown`] if [`Inbox::process`] had already sent the commit.
+    /// A handler that is still running at the limit is cancelled, and fails with
+    /// [`ErrorKind::TimedOut`]. If the database has not answered 10 seconds later, the error is
+    /// [`ErrorKind::Unavailable`], or [`ErrorKind::CommitUnknown`] if [`Inbox::process`] had
+    /// already sent the commit.
     ///
     /// The server enforces the limit too, which releases the locks of a connection that has gone
     /// silent. Each transaction sets `statement_timeout` to the limit plus 1 second, and

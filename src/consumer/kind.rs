@@ -22,8 +22,8 @@ pub enum ErrorKind {
     /// transaction itself, cancelled the `begin` or `commit` of a savepoint, or kept its
     /// [`HandlerTransaction`](super::HandlerTransaction) after it had returned.
     RolledBack,
-    /// PostgreSQL ended the session because the handler took longer than
-    /// `idle_in_transaction_session_timeout` or `transaction_timeout` allows.
+    /// The handler exceeded [the time limit](super::Inbox::with_timeout) of its transaction, or the
+    /// server's `idle_in_transaction_session_timeout` or `transaction_timeout`.
     TimedOut,
     /// A statement timed out, exceeded a limit of the server, or needs a table, column or privilege
     /// that is missing.
@@ -97,10 +97,7 @@ impl ErrorKind {
                  SQL error that occurs, must not end its transaction or cancel the begin or commit \
                  of a savepoint, and must not keep the transaction after returning"
             }
-            Self::TimedOut => {
-                "the handler took longer than PostgreSQL allows; make the handler faster, or raise \
-                 idle_in_transaction_session_timeout or transaction_timeout for the consumer's role"
-            }
+            Self::TimedOut => "the handler was too slow",
             Self::Blocked => "the database could not run a statement",
             Self::NoPartition => {
                 "the inbox has no partition for this message; run `inboxd status`, and if the \

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use tokio::time::{Instant, timeout};
 
-use super::{causes::BoxError, error::Error, kind::ErrorKind};
+use super::{causes::BoxError, classify::Stage, error::Error, kind::ErrorKind};
 
 pub(super) const DEFAULT_LIMIT: Duration = Duration::from_secs(60);
 
@@ -52,15 +52,18 @@ impl TimeLimit {
         Ok(())
     }
 
-    /// Waits for a handler, and cancels it at the limit.
+    /// Waits for a handler, and classifies its error. Cancels it at the limit.
     pub(super) async fn await_handler<T, E: Into<BoxError>>(
         self,
         handling: impl Future<Output = Result<T, E>>,
-    ) -> Result<T, BoxError> {
+    ) -> Result<T, Error> {
         let time_left = self.limit.saturating_sub(self.started_at.elapsed());
         match timeout(time_left, handling).await {
-            Ok(result) => result.map_err(Into::into),
-            Err(_) => Err(TimeLimitExceeded(self.limit).into()),
+            Ok(result) => result.map_err(|error| Error::from_stage(Stage::Handler, error)),
+            Err(_) => Err(Error::new(
+                ErrorKind::TimedOut,
+                TimeLimitExceeded(self.limit),
+            )),
         }
     }
 }

@@ -278,11 +278,11 @@ impl Drop for Lease {
 /// A failure on a lost connection is an outage, and does not count against the message. The
 /// exception is a session that the server has ended because the handler was too slow.
 fn with_lost_connection(mut error: Error, rollback_error: sqlx::Error) -> Error {
-    if Blame::of(error.kind) == Blame::Message && error.kind != ErrorKind::TimedOut {
+    if Blame::of(error.kind) == Blame::Message && !error.is_session_timeout() {
         // If the handler has sent nothing since the session ended, the rollback receives the
         // server's reason for ending it.
         let reason = Error::from_stage(Stage::Handler, rollback_error);
-        if reason.kind == ErrorKind::TimedOut {
+        if reason.is_session_timeout() {
             error = reason;
         } else {
             error.kind = ErrorKind::Unavailable;

@@ -1,7 +1,5 @@
 //! The questions about an [`Error`] that only a broker's consumer asks.
 
-use sqlx::error::DatabaseError;
-
 use crate::consumer::{Error, ErrorKind, failure::Request};
 
 impl Error {
@@ -9,10 +7,5 @@ impl Error {
     /// suspicion, because a wrong setting or a changed inbox rejects every message in the same way.
     pub(super) fn is_final_rejection(&self) -> bool {
         self.kind == ErrorKind::Rejected && matches!(self.find(), Some(Request::Reject(_)))
-    }
-
-    /// Whether the cause is an error that the database has sent.
-    pub(super) fn is_from_server(&self) -> bool {
-        self.find::<Box<dyn DatabaseError>>().is_some()
     }
 }

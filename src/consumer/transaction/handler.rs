@@ -10,9 +10,10 @@ use tokio::sync::{Mutex, OwnedMutexGuard};
 use tokio_util::sync::CancellationToken;
 
 use super::{mark, nesting};
+#[cfg(feature = "broker")]
+use crate::consumer::classify::Stage;
 use crate::consumer::{
-    causes::BoxError, classify::Stage, error::Error, kind::ErrorKind, pool::PooledConnection,
-    time_limit::TimeLimit,
+    causes::BoxError, error::Error, kind::ErrorKind, pool::PooledConnection, time_limit::TimeLimit,
 };
 
 /// The database transaction in which a handler does its work.
@@ -104,7 +105,7 @@ impl SharedConnection {
         };
         let handling = limit.await_handler(handler(transaction));
         match stop.run_until_cancelled(handling).await {
-            Some(Err(error)) => Err(Error::from_stage(Stage::Handler, error)),
+            Some(Err(error)) => Err(error),
             Some(Ok(value)) if nesting::has_spare_level(&*self.lend()?) => Ok(value),
             Some(Ok(_)) | None => Err(Error::new(
                 ErrorKind::RolledBack,

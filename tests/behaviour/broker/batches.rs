@@ -320,7 +320,7 @@ async fn a_batch_that_hangs_is_halved_with_a_warning_and_the_server_ends_its_sta
         assert_eq!(run.sizes(), [100, 50, 50]);
         assert_worked_once_in_order(&database, 100).await;
         let warnings = logged(&log, "retried in smaller parts");
-        let error = "the handler failed: the transaction exceeded its time limit of 3s";
+        let error = "the handler was too slow: the transaction exceeded its time limit of 3s";
         assert!(warnings[0].contains(error), "{warnings:?}");
         database
             .execute("delete from inbox; delete from work")

@@ -193,8 +193,8 @@ async fn a_handler_that_never_returns_is_dead_lettered() {
         .with_attempts(1)
         .with_timeout(Duration::from_secs(1));
     let dead = consume(consumer, numbered(0..1, 1), |_, _| pending()).await;
-    let reason = "the handler failed: the transaction exceeded its time limit of 1s; make the \
-        handler faster, or raise the limit with Consumer::with_timeout or Inbox::with_timeout";
+    let reason = "the handler was too slow: the transaction exceeded its time limit of 1s; make \
+        the handler faster, or raise the limit with Consumer::with_timeout or Inbox::with_timeout";
     assert_eq!(dead, [reason]);
 }
 
@@ -219,7 +219,8 @@ async fn a_slow_handler_that_the_server_ends_is_not_taken_for_an_outage() {
     for id in ["statement", "commit", "rollback"] {
         let consumer = consumer(&database.pool).with_attempts(1);
         let dead = consume(consumer, vec![message(id, "sound")], handler).await;
-        assert!(dead[0].starts_with("the handler took longer"), "{dead:?}");
+        assert!(dead[0].starts_with("the handler was too slow"), "{dead:?}");
+        assert!(dead[0].contains("or raise idle_in_transaction"), "{dead:?}");
         assert!(dead[0].contains("25P03"), "{dead:?}");
     }
 }
@@ -318,7 +319,8 @@ async fn a_slow_handler_that_the_server_ends_is_recognised_over_a_unix_socket() 
     for id in ["statement", "commit", "rollback"] {
         let consumer = consumer(&pool).with_attempts(1);
         let dead = consume(consumer, vec![message(id, "sound")], handler).await;
-        assert!(dead[0].starts_with("the handler took longer"), "{dead:?}");
+        assert!(dead[0].starts_with("the handler was too slow"), "{dead:?}");
+        assert!(dead[0].contains("or raise idle_in_transaction"), "{dead:?}");
     }
 }
 

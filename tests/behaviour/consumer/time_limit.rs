@@ -33,6 +33,7 @@ async fn a_handler_that_hangs_is_cancelled_and_its_work_is_rolled_back() {
     });
 
     let error = timeout(PATIENCE, hanging).await.unwrap().unwrap_err();
+    assert_eq!(error.kind(), ErrorKind::TimedOut, "{error}");
     assert!(error.to_string().contains("2s"), "{error}");
     let retry = process(&inbox, &database.pool, &message).await;
     assert_eq!(retry.unwrap(), Outcome::Processed(()));

@@ -6,6 +6,7 @@ use sqlx::{PgPool, Row};
 
 use crate::consumer::{
     Error, ErrorKind,
+    error::SESSION_TIMEOUT_REMEDY,
     pool::PooledConnection,
     time_limit::{self, ANSWER_TIMEOUT, TimeLimitExceeded},
 };
@@ -37,7 +38,8 @@ pub(crate) async fn diagnose(pool: &PgPool, error: Error, duration: Duration) ->
         Some(limit) if may_have_missed_reason && duration >= limit => {
             let reason = format!(
                 "PostgreSQL ended the session after {limit:?}, which is the limit set by \
-                 idle_in_transaction_session_timeout or transaction_timeout"
+                 idle_in_transaction_session_timeout or transaction_timeout; \
+                 {SESSION_TIMEOUT_REMEDY}"
             );
             Error::new(ErrorKind::TimedOut, reason)
         }
