@@ -38,8 +38,12 @@ impl Message {
     /// set gets its default.
     ///
     /// The value is formatted as text and sent as a query parameter. PostgreSQL then converts that
-    /// text to the column's type. This works for strings, numbers, UUIDs, chrono's date and time
-    /// types, and `serde_json::Value`.
+    /// text to the column's type. This works for strings, numbers, UUIDs, and chrono's date and
+    /// time types.
+    ///
+    /// Pass a `serde_json::Value` only for a `json` or `jsonb` column, because the text of a JSON
+    /// string includes its quotes. In the message key, those would hide a duplicate. For any other
+    /// column, take the string out: `with_optional("tenant", event["tenant"].as_str())`.
     #[must_use]
     pub fn with(self, column: impl Into<String>, value: impl fmt::Display) -> Self {
         self.with_optional(column, Some(value))

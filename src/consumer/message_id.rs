@@ -41,19 +41,31 @@ impl MessageId {
 
     /// Creates a message id from the id that the producer gave the message.
     ///
+    /// **Call `as_str` on a `serde_json::Value`.** The text of a JSON string includes its quotes,
+    /// so it is a different id than the string itself, and the message could be processed twice.
+    ///
     /// # Errors
     /// Returns an error if the id is blank, the nil or max UUID, or exactly `null`, `NULL`, `nil`,
-    /// `<nil>`, `None` or `undefined`. Producers send such values when they have no id, so
-    /// unrelated messages would be mistaken for duplicates.
+    /// `<nil>`, `None` or `undefined`, with or without the quotes of JSON. Producers send such
+    /// values when they have no id, so unrelated messages would be mistaken for duplicates.
+    ///
+    /// # Examples
+    /// ```
+    /// use inboxd::consumer::MessageId;
+    ///
+    /// let event = serde_json::json!({ "id": "evt_4711" });
+    /// let id = MessageId::new(event["id"].as_str().ok_or("the event has no id")?)?;
+    /// assert_eq!(id, "evt_4711");
+    /// assert_ne!(id, MessageId::new(&event["id"])?);
+    /// # Ok::<(), inboxd::consumer::BoxError>(())
+    /// ```
     pub fn new(id: impl fmt::Display) -> Result<Self, InvalidId> {
         Self::from_text(&id.to_string())
     }
 
     /// Like [`MessageId::new`], but copies the text only once.
     pub(super) fn from_text(id: &str) -> Result<Self, InvalidId> {
-        let is_placeholder = MISSING_VALUES.contains(&id)
-            || Uuid::try_parse(id).is_ok_and(|uuid| uuid.is_nil() || uuid.is_max());
-        if id.trim().is_empty() || is_placeholder {
+        if is_placeholder(id) {
             return Err(InvalidId {
                 value: id.to_owned(),
                 reason: "it is blank or a placeholder. Producers send such a value when a \
@@ -132,6 +144,15 @@ impl MessageId {
     }
 }
 
+/// Whether the id is blank or stands for a missing value, even if it is written as a JSON string.
+fn is_placeholder(id: &str) -> bool {
+    let unquoted = id.strip_prefix('"').and_then(|rest| rest.strip_suffix('"'));
+    let id = unquoted.unwrap_or(id);
+    id.trim().is_empty()
+        || MISSING_VALUES.contains(&id)
+        || Uuid::try_parse(id).is_ok_and(|uuid| uuid.is_nil() || uuid.is_max())
+}
+
 impl fmt::Display for MessageId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         self.0.fmt(f)
@@ -165,7 +186,9 @@ mod tests {
 
     #[test]
     fn ids_that_only_resemble_a_missing_value_are_accepted() {
-        for id in ["Null", "none", "NIL", "null-1", " null", "0"] {
+        for id in [
+            "Null", "none", "NIL", "null-1", " null", "0", "\"", "\"a\"", "\"null",
+        ] {
             assert_eq!(MessageId::new(id).unwrap(), id);
         }
     }
@@ -174,6 +197,9 @@ mod tests {
     fn ids_that_unrelated_messages_would_share_are_refused() {
         assert!(MessageId::new(Uuid::nil()).is_err() && MessageId::new(Uuid::max()).is_err());
         assert!(MessageId::new("").is_err() && MessageId::new(" ").is_err());
+        for id in ["", " ", &Uuid::nil().to_string()] {
+            assert!(MessageId::new(format!("\"{id}\"")).is_err());
+        }
         assert!(MessageId::from_event("1969-12-31T23:59:59Z".parse().unwrap(), "a").is_err());
     }
 }

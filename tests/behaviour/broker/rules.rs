@@ -509,9 +509,11 @@ async fn a_spawned_consumer_takes_handlers_that_own_or_borrow_their_state() {
 async fn the_text_of_a_missing_value_is_treated_like_an_empty_id() {
     let database = prepared().await;
     let ids = ["", "null", "NULL", "nil", "<nil>", "None", "undefined"];
-    let messages = ids.map(|id| message(id, "sound"));
-    let reasons = consume(consumer(&database.pool), messages.into(), work).await;
-    assert_eq!(reasons.len(), ids.len());
+    let json_strings = ids.map(|id| message(serde_json::json!(id), "sound"));
+    let messages = [ids.map(|id| message(id, "sound")), json_strings].concat();
+    let consumer = consumer(&database.pool).with_pause_threshold(None);
+    let reasons = consume(consumer, messages, work).await;
+    assert_eq!(reasons.len(), 2 * ids.len());
     for reason in reasons {
         assert!(reason.contains("no valid message id"), "{reason}");
     }
