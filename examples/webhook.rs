@@ -41,7 +41,7 @@ async fn receive(
     let Ok(id) = MessageId::new(&payment.event_id) else {
         return StatusCode::UNPROCESSABLE_ENTITY;
     };
-    let message = Message::new(id, "payments").with("provider", "acme");
+    let message = Message::from(id).with("provider", "acme");
     let processing = inbox.process(&pool, &message, async |mut transaction| {
         sqlx::query("insert into payments (customer, cents) values ($1, $2)")
             .bind(&payment.customer)

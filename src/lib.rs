@@ -25,9 +25,12 @@
 //! let pool = PgPool::connect("postgres://orders@localhost/shop").await?;
 //! let inbox = Inbox::new("inbox")?;
 //!
-//! let message = Message::new(MessageId::new("order-4711")?, "orders");
+//! // For a table without the column `topic`, `Message::from(id)` is enough.
+//! let id = MessageId::new("order-4711")?;
+//! let message = Message::new(id, "orders");
 //! let result = inbox.process(&pool, &message, async |mut transaction| {
-//!     sqlx::query("update stock set amount = amount - 1").execute(&mut *transaction).await
+//!     sqlx::query("update stock set amount = amount - 1").execute(&mut *transaction).await?;
+//!     anyhow::Ok(()) // names the error type for `?`
 //! });
 //! match result.await {
 //!     Ok(_processed_or_duplicate) => { /* Acknowledge the message. */ }

@@ -21,7 +21,8 @@ pub struct Message {
 }
 
 impl Message {
-    /// Creates a message from its id and the topic that it came from.
+    /// Creates a message from its id and the topic that it came from. If the inbox has no column
+    /// named `topic`, use `Message::from(id)`.
     pub fn new(id: MessageId, topic: impl Into<String>) -> Self {
         Self {
             id,
@@ -74,5 +75,12 @@ impl Message {
         let bytes = value.as_ref().to_vec();
         self.columns.insert(column.into(), Some(bytes));
         self
+    }
+}
+
+impl From<MessageId> for Message {
+    /// Creates a message for an inbox that has no column named `topic`. Its topic is empty.
+    fn from(id: MessageId) -> Self {
+        Self::new(id, "")
     }
 }

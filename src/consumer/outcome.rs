@@ -33,3 +33,11 @@ pub enum Outcome<T> {
     /// The message had already been processed, so the handler did not run for it.
     Duplicate,
 }
+
+impl<T> Outcome<T> {
+    /// Returns whether the message had already been processed, so that the handler did not run.
+    #[must_use]
+    pub fn is_duplicate(&self) -> bool {
+        matches!(self, Self::Duplicate)
+    }
+}

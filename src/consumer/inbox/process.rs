@@ -40,7 +40,8 @@ impl Inbox {
     ///
     /// After a deadlock or a serialisation failure, the whole transaction is retried, for up to
     /// five attempts in total. Each attempt calls a clone of the handler. If the handler fails or
-    /// panics, or if the returned future is dropped, the transaction is rolled back.
+    /// panics, or if the returned future is dropped, the transaction is rolled back. A panic is not
+    /// caught, and unwinds into the caller.
     ///
     /// Each attempt has [a time limit](Inbox::with_timeout), which is one minute by default.
     ///

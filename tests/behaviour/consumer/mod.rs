@@ -10,11 +10,13 @@ mod time_limit;
 
 use std::{
     collections::HashMap,
+    panic::AssertUnwindSafe,
     sync::atomic::{AtomicU32, Ordering},
     task::Poll,
     time::Duration,
 };
 
+use futures_util::FutureExt;
 use inboxd::consumer::{
     BoxError, Claim, Disposition, Error, ErrorKind, HandlerTransaction, Inbox, Message, MessageId,
     Outcome, commit,
@@ -84,6 +86,20 @@ async fn a_message_is_processed_once_and_is_a_duplicate_afterwards() {
         Claim::Duplicate
     );
     assert_eq!(database.value::<i64>("select count(*) from work").await, 1);
+}
+
+#[tokio::test]
+async fn a_table_without_a_topic_needs_only_the_id() {
+    let database = database().await;
+    let tables = "create table inbox (message_id text primary key);
+        create table work (message_id uuid not null)";
+    database.execute(tables).await;
+    let inbox = Inbox::new("inbox").unwrap();
+    let message = Message::from(MessageId::new("order-1").unwrap());
+    for is_duplicate in [false, true] {
+        let outcome = process(&inbox, &database.pool, &message).await.unwrap();
+        assert_eq!(outcome.is_duplicate(), is_duplicate);
+    }
 }
 
 #[tokio::test]
@@ -211,6 +227,26 @@ async fn a_transaction_that_its_handler_keeps_is_rolled_back() {
         process(&inbox, &database.pool, &message).await.unwrap(),
         Outcome::Processed(())
     );
+}
+
+#[tokio::test]
+async fn a_panic_of_the_handler_reaches_the_caller_and_its_work_is_rolled_back() {
+    let database = database().await;
+    let (inbox, pool) = (create_tables(&database).await, pool(&database, 1).await);
+    let message = message("order-1");
+    let panicking = inbox.process(
+        &pool,
+        &message,
+        async |transaction| -> Result<(), BoxError> {
+            work(transaction, &message.id).await?;
+            panic!("out of stock")
+        },
+    );
+    assert!(AssertUnwindSafe(panicking).catch_unwind().await.is_err());
+
+    let retry = process(&inbox, &pool, &message).await;
+    assert_eq!(retry.unwrap(), Outcome::Processed(()));
+    assert_eq!(database.value::<i64>("select count(*) from work").await, 1);
 }
 
 #[tokio::test]
