@@ -42,8 +42,13 @@ PARTITIONS = 5
 ORDERS = "create table orders (id bigserial, customer text, cents bigint)"
 PROGRESS = "select coalesce(pg_sequence_last_value('orders_id_seq'), 0)"
 
-FIGURES = ["Messages a second", "Consumer's CPU (µs a message)", "Server's CPU (µs a message)",
-           "Peak memory (MiB)"]
+# Before steady traffic begins, a consumer joins its group and opens its connections for these.
+WARM_UP = 500
+
+# In steady traffic, the producer writes the time into `cents`, in microseconds since 1970.
+LATENCIES = f"""select to_json(percentile_cont(array[0.5, 0.99]) within group (
+        order by 1e3 * extract(epoch from pg_xact_commit_timestamp(xmin)) - cents / 1e3))
+    from orders where id > {WARM_UP}"""
 
 Figures = dict[str, float]
 Results = dict[str, dict[str, list[Figures]]]  # the rounds, by setting and by program
@@ -52,7 +57,8 @@ Results = dict[str, dict[str, list[Figures]]]  # the rounds, by setting and by p
 @dataclass(frozen=True)
 class Setting:
     interface: str
-    messages: int  # so many that a run takes a second or two
+    messages: int  # so many that a run takes a few seconds at most
+    rate: int = 0  # messages a second in steady traffic, or 0 for a backlog
     batch_size: int = 1
     concurrency: int = PARTITIONS
     payload_bytes: int = 35
@@ -67,8 +73,18 @@ class Setting:
     def topic(self) -> str:
         return f"orders-{self.messages}-{self.payload_bytes}-{self.has_keys:d}"
 
+    @property
+    def of_server(self) -> dict[str, str]:
+        """Without a delay and without waits for the disk, the consumers' own costs weigh most."""
+        return {
+            "fsync": "on" if self.is_delayed else "off",
+            "track_commit_timestamp": "on" if self.rate else "off",
+            "autovacuum": "off",
+        }
+
     def __str__(self) -> str:
         details = {
+            f"steady at {self.rate:,} a second": self.rate > 0,
             f"batches of {self.batch_size}": self.batch_size > 1,
             f"concurrency {self.concurrency}": self.concurrency != PARTITIONS,
             f"{self.payload_bytes:,} bytes": self.payload_bytes != 35,
@@ -96,6 +112,8 @@ SETTINGS = [
     Setting("run_batches", 100_000, batch_size=100, has_keys=True),
     Setting("run_batches", 20_000, batch_size=100, payload_bytes=10_000),
     *(replace(setting, messages=messages, is_delayed=True) for setting, messages in INTERFACES),
+    Setting("run", 400, rate=100),
+    Setting("run", 4_000, rate=1_000),
 ]
 
 
@@ -120,7 +138,7 @@ def parse() -> argparse.Namespace:
         description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     add = parser.add_argument
     add("--rounds", type=int, default=5, help="runs of each program in each setting (5)")
-    add("--scale", type=float, default=1, help="a factor for the length of each backlog (1)")
+    add("--scale", type=float, default=1, help="a factor for the messages of each run (1)")
     add("--only", default="", help="a regular expression that selects settings by their names")
     add("--library", type=Path, help="a build of the example beside_go, instead of a new one")
     add("--baseline", type=Path, help="another build of that example, which is measured too")
@@ -151,18 +169,20 @@ def choose_settings(options: argparse.Namespace) -> list[Setting]:
     return [setting for setting in settings if re.search(options.only, str(setting))]
 
 
+def produce(producer: Path, broker: str, **flags: object) -> None:
+    arguments = [f"-{name}={value}" for name, value in flags.items()]
+    subprocess.run([str(producer), f"-brokers={broker}", *arguments], check=True, timeout=600)
+
+
 def fill_topics(producer: Path, broker: str, settings: list[Setting]) -> None:
     """Fills all topics at once, because each producer first waits for its topic to be created."""
-    def produce(arguments: list[str]) -> None:
-        subprocess.run([str(producer), f"-brokers={broker}", *arguments], check=True, timeout=600)
-
-    topics = [[f"-topic={setting.topic}", f"-messages={setting.messages}",
-               f"-bytes={setting.payload_bytes}", f"-keys={setting.has_keys}"]
-              for setting in {it.topic: it for it in settings if it.uses_kafka}.values()]
+    backlogs = {it.topic: it for it in settings if it.uses_kafka and not it.rate}
+    topics = [{"topic": topic, "messages": it.messages, "bytes": it.payload_bytes,
+               "keys": it.has_keys} for topic, it in backlogs.items()]
     # The library refuses to start without its dead-letter topic.
-    topics.append(["-topic=orders.dead"])
+    topics.append({"topic": "orders.dead"})
     with ThreadPoolExecutor(len(topics)) as threads:
-        list(threads.map(produce, topics))
+        list(threads.map(lambda flags: produce(producer, broker, **flags), topics))
 
 
 def peak_memory_mib(pid: int) -> float:
@@ -179,100 +199,152 @@ def running(command: list[Path], variables: dict[str, str]) -> Iterator[subproce
             process.kill()
 
 
-def measure(server: Server, sql: Callable[..., str], broker: str, program: Path,
-            setting: Setting) -> Figures:
-    """Lets a new consumer process the setting's backlog into empty tables."""
-    sql("truncate inbox, orders restart identity")
-    socket_folder = server.folder / "delayed" if setting.is_delayed else server.folder
-    variables = {
-        "DATABASE_URL": f"postgres://postgres@localhost/postgres?host={socket_folder}",
-        "INTERFACE": setting.interface,
-        "CONCURRENCY": str(setting.concurrency),
-        "MESSAGES": str(setting.messages),
-        "KAFKA_BROKERS": broker,
-        "TOPIC": setting.topic,
-        "GROUP": str(uuid.uuid4()),
-        "BATCH_SIZE": str(setting.batch_size),
-    }
+@dataclass(frozen=True)
+class Bench:
+    """The running servers, and the producer that feeds Kafka."""
+    server: Server
+    sql: Callable[..., str]
+    broker: str
+    producer: Path
 
-    def wait_for_orders(count: int) -> None:
+    def measure(self, program: Path, setting: Setting) -> Figures:
+        self.sql("truncate inbox, orders restart identity")
+        if setting.rate:
+            return self.measure_steady(program, setting)
+        return self.measure_backlog(program, setting)
+
+    def measure_backlog(self, program: Path, setting: Setting) -> Figures:
+        """Lets a new consumer process the setting's backlog."""
+        server_cpu_before = self.server.cpu_seconds()
+        with running([program], self.variables(setting, setting.topic)) as consumer:
+            self.wait_for_orders(consumer, 1)
+            start, done_at_start = time.monotonic(), int(self.sql(PROGRESS))
+            self.wait_for_orders(consumer, setting.messages)
+            rate = (setting.messages - done_at_start) / (time.monotonic() - start)
+            consumer_cpu = process_cpu_seconds(consumer.pid)
+            server_cpu = self.server.cpu_seconds() - server_cpu_before
+            memory = peak_memory_mib(consumer.pid)
+            self.wait_for_commits(setting.messages)
+
+        return {
+            "Messages a second": rate,
+            **cpu_figures(consumer_cpu, server_cpu, setting.messages),
+            "Peak memory (MiB)": memory,
+        }
+
+    def measure_steady(self, program: Path, setting: Setting) -> Figures:
+        """Sends messages at the setting's rate to a consumer that has worked off its backlog."""
+        topic, total = f"steady-{uuid.uuid4()}", WARM_UP + setting.messages
+        produce(self.producer, self.broker, topic=topic, messages=WARM_UP)
+        with running([program], self.variables(setting, topic)) as consumer:
+            self.wait_for_orders(consumer, WARM_UP)
+            self.wait_for_commits(WARM_UP)
+            consumer_cpu_before = process_cpu_seconds(consumer.pid)
+            server_cpu_before = self.server.cpu_seconds()
+            produce(self.producer, self.broker, topic=topic, messages=setting.messages,
+                    rate=setting.rate)
+            self.wait_for_orders(consumer, total)
+            consumer_cpu = process_cpu_seconds(consumer.pid) - consumer_cpu_before
+            server_cpu = self.server.cpu_seconds() - server_cpu_before
+            self.wait_for_commits(total)
+
+        median_ms, p99_ms = json.loads(self.sql(LATENCIES))
+        return {
+            **cpu_figures(consumer_cpu, server_cpu, setting.messages),
+            "Median latency (ms)": median_ms,
+            "p99 latency (ms)": p99_ms,
+        }
+
+    def variables(self, setting: Setting, topic: str) -> dict[str, str]:
+        folder = self.server.folder / "delayed" if setting.is_delayed else self.server.folder
+        return {
+            "DATABASE_URL": f"postgres://postgres@localhost/postgres?host={folder}",
+            "INTERFACE": setting.interface,
+            "CONCURRENCY": str(setting.concurrency),
+            "MESSAGES": str(setting.messages),
+            "KAFKA_BROKERS": self.broker,
+            "TOPIC": topic,
+            "GROUP": str(uuid.uuid4()),
+            "BATCH_SIZE": str(setting.batch_size),
+        }
+
+    def wait_for_orders(self, consumer: subprocess.Popen[bytes], count: int) -> None:
         def has_reached() -> bool:
             if consumer.poll() is not None:
-                raise subprocess.CalledProcessError(consumer.returncode, program)
-            return int(sql(PROGRESS)) >= count
-        wait_until(has_reached, f"{count} orders from {program}", seconds=300, interval=0.01)
+                raise subprocess.CalledProcessError(consumer.returncode, consumer.args)
+            return int(self.sql(PROGRESS)) >= count
+        wait_until(has_reached, f"{count} orders from {consumer.args!r}", seconds=300,
+                   interval=0.01)
 
-    server_cpu_before = server.cpu_seconds()
-    with running([program], variables) as consumer:
-        wait_for_orders(1)
-        start, done_at_start = time.monotonic(), int(sql(PROGRESS))
-        wait_for_orders(setting.messages)
-        rate = (setting.messages - done_at_start) / (time.monotonic() - start)
-        consumer_cpu = process_cpu_seconds(consumer.pid)
-        server_cpu = server.cpu_seconds() - server_cpu_before
-        memory = peak_memory_mib(consumer.pid)
-
-        # A sequence also counts rows that are not committed yet, or were rolled back.
-        expected = f"{setting.messages}|{setting.messages}"
+    def wait_for_commits(self, count: int) -> None:
+        """A sequence also counts rows that are not committed yet, or were rolled back."""
         counts = "select count(*), (select count(*) from inbox) from orders"
-        wait_until(lambda: sql(counts) == expected, "one order for each message", seconds=30)
-
-    microseconds = 1e6 / setting.messages
-    values = [rate, consumer_cpu * microseconds, server_cpu * microseconds, memory]
-    return dict(zip(FIGURES, values, strict=True))
+        wait_until(lambda: self.sql(counts) == f"{count}|{count}", "one order for each message",
+                   seconds=30)
 
 
-def measure_rounds(server: Server, broker: str, programs: Programs, settings: list[Setting],
+def cpu_figures(consumer_seconds: float, server_seconds: float, messages: int) -> Figures:
+    return {
+        "Consumer's CPU (µs a message)": 1e6 * consumer_seconds / messages,
+        "Server's CPU (µs a message)": 1e6 * server_seconds / messages,
+    }
+
+
+def measure_rounds(bench: Bench, programs: Programs, settings: list[Setting],
                    rounds: int) -> Results:
     """In each round, the programs follow each other within a setting, in a rotating order."""
     results: Results = {str(setting): {} for setting in settings}
-    with server.session() as sql:
-        # The first consumer would otherwise pay for the servers' warm-up.
-        measure(server, sql, broker, *programs.contenders(settings[-1])["Peer"])
-        for number, setting in itertools.product(range(rounds), settings):
-            progress(f"round {number + 1}: {setting}")
-            contenders = list(programs.contenders(setting).items())
-            first = number % len(contenders)
-            for name, contender in contenders[first:] + contenders[:first]:
-                figures = measure(server, sql, broker, *contender)
-                results[str(setting)].setdefault(name, []).append(figures)
+    # The first consumer would otherwise pay for the servers' warm-up.
+    bench.measure(*programs.contenders(settings[-1])["Peer"])
+    for number, setting in itertools.product(range(rounds), settings):
+        progress(f"round {number + 1}: {setting}")
+        contenders = list(programs.contenders(setting).items())
+        first = number % len(contenders)
+        for name, contender in contenders[first:] + contenders[:first]:
+            results[str(setting)].setdefault(name, []).append(bench.measure(*contender))
     return results
 
 
 def measure_all(server: Server, broker: str, programs: Programs, settings: list[Setting],
                 rounds: int) -> Results:
-    """Without a delay and without waits for the disk, the consumers' own costs weigh most."""
     results: Results = {}
     socket = ".s.PGSQL.5432"
     (server.folder / "delayed").mkdir()
     sockets = [server.folder / "delayed" / socket, server.folder / socket]
     with running([programs.go / "delay", *sockets], {}):
-        for is_delayed, group in itertools.groupby(settings, lambda it: it.is_delayed):
+        for of_server, group in itertools.groupby(settings, lambda it: it.of_server):
             server.stop(signal.SIGINT)
-            server.start(fsync="on" if is_delayed else "off", autovacuum="off")
-            results |= measure_rounds(server, broker, programs, list(group), rounds)
+            server.start(**of_server)
+            with server.session() as sql:
+                bench = Bench(server, sql, broker, programs.go / "producer")
+                results |= measure_rounds(bench, programs, list(group), rounds)
     return results
 
 
 def render(results: Results, names: list[str]) -> str:
-    """A table of each program's medians, and one of its ratios to the peer in the same round."""
+    """Tables of each program's medians, and of its ratios to another in the same round."""
     def column(setting: str, name: str, figure: str) -> list[float]:
         return [figures[figure] for figures in results[setting][name]]
 
-    def median_cell(setting: str, name: str, figure: str) -> str:
+    def cell(setting: str, name: str, base: str | None, figure: str) -> str:
+        if base:
+            return ratios(column(setting, name, figure), column(setting, base, figure))
         value = median(column(setting, name, figure))
         return f"{value:,.0f}" if value >= 100 else f"{value:.1f}"
 
-    def ratio_cell(setting: str, name: str, figure: str) -> str:
-        return ratios(column(setting, name, figure), column(setting, "Peer", figure))
+    def figures_of(setting: str) -> list[str]:
+        return list(results[setting]["Peer"][0])
 
-    def table(title: str, name: str, cell: Callable[[str, str, str], str]) -> str:
-        rows = [[setting, *(cell(setting, name, figure) for figure in FIGURES)]
-                for setting in results]
-        return markdown(title, FIGURES, rows)
-
-    tables = [table(f"{name} relative to its peer", name, ratio_cell) for name in names]
-    tables += [table(f"{name}, medians", name, median_cell) for name in [*names, "Peer"]]
+    comparisons = [*itertools.combinations(names, 2), *((name, None) for name in names)]
+    tables = []
+    # A backlog and steady traffic have different figures, and so different tables.
+    for figures, group in itertools.groupby(results, figures_of):
+        settings = list(group)
+        for name, base in comparisons:
+            rows = [[setting, *(cell(setting, name, base, figure) for figure in figures)]
+                    for setting in settings]
+            title = f"{name} ÷ {base}" if base else f"{name}, medians"
+            tables.append(markdown(title, figures, rows))
     return "\n".join(tables)
 
 
@@ -298,7 +370,7 @@ def main() -> None:
         fill_topics(go / "producer", broker, settings)
         results = measure_all(server, broker, Programs(libraries, go), settings, options.rounds)
 
-    text = render(results, list(libraries))
+    text = render(results, [*libraries, "Peer"])
     (options.output / "beside_go.json").write_text(json.dumps(results))
     (options.output / "beside_go.md").write_text(text)
     print(text)
