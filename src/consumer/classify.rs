@@ -122,8 +122,8 @@ fn kind_in_handler(error: &AnyError) -> ErrorKind {
 
     // The handler's request to reject or retry counts only if the message is to blame. A session
     // that the server has ended keeps its kind too, because its text names the remedy.
-    let overrides_request =
-        Blame::of(kind_of_cause) != Blame::Message || kind_of_cause == ErrorKind::TimedOut;
+    let has_session_ended = kind_of_cause == ErrorKind::TimedOut && server_error(error).is_some();
+    let overrides_request = Blame::of(kind_of_cause) != Blame::Message || has_session_ended;
     match find::<Request>(error) {
         Some(Request::RetryAfter(..)) => ErrorKind::Postponed,
         _ if overrides_request => kind_of_cause,

@@ -79,7 +79,8 @@ impl Message {
 }
 
 impl From<MessageId> for Message {
-    /// Creates a message for an inbox that has no column named `topic`. Its topic is empty.
+    /// Creates a message for an inbox that has no column named `topic`. Its topic is empty, so in a
+    /// table whose key includes that column, it differs from the same id with a topic.
     fn from(id: MessageId) -> Self {
         Self::new(id, "")
     }

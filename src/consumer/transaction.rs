@@ -81,8 +81,8 @@ impl HandlerTransaction {
     }
 }
 
-/// A pooled connection with an open transaction, which is rolled back on drop. A broker's consumer
-/// uses it for a whole series of transactions, as `series.rs` describes.
+/// A pooled connection whose transaction is rolled back on drop. A broker's consumer uses it for a
+/// whole series of transactions, as `series.rs` describes.
 pub(super) struct Lease {
     connection: SharedConnection,
     /// The statements that start each transaction.
@@ -182,6 +182,10 @@ impl Lease {
     /// Borrows the connection for the library's own statements, and marks the lease as in use.
     /// Fails if a handler has kept its transaction.
     pub(super) fn transaction(&mut self) -> Result<OwnedMutexGuard<PooledConnection>, Error> {
+        debug_assert!(
+            self.begun_at.is_some(),
+            "the statements would commit one by one"
+        );
         self.share().lend()
     }
 
@@ -200,7 +204,7 @@ impl Lease {
                 let mark = if self.marks_in_advance { mark::SET } else { "" };
                 (format!("{COMMIT}; {} {mark}", self.settings), Some(now))
             }
-            // After a handler, the check has already failed outside a transaction.
+            // After a handler, the check would fail if the transaction had ended.
             Some(_) => ("commit".to_owned(), None),
         };
 

@@ -43,8 +43,8 @@ impl Lease {
         };
         let statement = AssertSqlSafe(format!("{begin}; {} {}", self.settings, mark::SET));
 
-        let mut connection = self.transaction()?;
         self.begun_at = Some(Instant::now());
+        let mut connection = self.transaction()?;
         let request = async {
             let result = connection.execute(statement).await;
             result.map_err(|error| Error::from_stage(Stage::Begin, error))
