@@ -55,6 +55,8 @@ pub(super) struct Bookmark {
     log: Option<Log>,
     /// A survey that was asked for before this time says nothing about the present state.
     changed_at: Instant,
+    /// Whether librdkafka has been told where to start.
+    has_started: bool,
     /// Whether the position was moved to where only a new client can safely start. A seek is not
     /// enough, because librdkafka's own reset can overrule it.
     is_moved: bool,
@@ -81,6 +83,7 @@ impl Bookmark {
             unacknowledged: Unacknowledged::default(),
             log: None,
             changed_at: since,
+            has_started: false,
             is_moved: false,
             stored: None,
             needs_commit: false,
@@ -96,7 +99,7 @@ impl Bookmark {
 
     /// Returns where librdkafka must start, which it is about to do.
     pub(super) fn start(&mut self) -> Offset {
-        self.is_moved = false;
+        self.has_started = true;
         match (self.state, self.cursor.next) {
             (State::Reading | State::Suspended { .. }, Some(next)) => Offset::Offset(next.offset),
             // Nothing is read there, and this is never outside the log.
@@ -227,7 +230,12 @@ impl Bookmark {
         let Some(position) = self.cursor.next else {
             // This is committed at once, or the next owner would start at a later end.
             match policy {
-                ResetPolicy::Earliest => self.move_to(Position::at(log.oldest), State::Reading),
+                // librdkafka has started there too, so no new client is needed.
+                ResetPolicy::Earliest => {
+                    self.cursor = Cursor::at(Some(Position::at(log.oldest)));
+                    self.cursor.needs_seek = self.has_started;
+                    self.set_state(State::Reading);
+                }
                 ResetPolicy::Latest => self.move_to(end, State::Reading),
                 ResetPolicy::Error => {}
             }
@@ -295,7 +303,7 @@ impl Bookmark {
     }
 
     fn move_to(&mut self, position: Position, state: State) {
-        (self.cursor, self.is_moved) = (Cursor::at(Some(position)), true);
+        (self.cursor, self.is_moved) = (Cursor::at(Some(position)), self.has_started);
         self.set_state(state);
     }
 

@@ -49,8 +49,7 @@ pub(super) fn choose(client: &Client, assigned: &TopicPartitionList) -> KafkaRes
             // A topic that was created again is read from its beginning under any policy.
             report_missing_offset(client, &partition, &survey);
         }
-        // A move needs no new client here, because librdkafka has not started yet.
-        if let Some(ending @ Ending::NoValidOffset(_)) = bookmark.compare(&survey, policy) {
+        if let Some(ending) = bookmark.compare(&survey, policy) {
             group.end(ending);
         }
 

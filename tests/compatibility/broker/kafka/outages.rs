@@ -124,6 +124,23 @@ async fn a_check_of_the_log_that_fails_is_reported_and_holds_up_no_record() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_new_group_whose_first_survey_fails_starts_without_a_new_client() {
+    let ((broker, cluster), database) = (start_mock(), prepared().await);
+    broker.send_all(0, 0..20).await;
+    cluster.request_errors(
+        Request::ListOffsets,
+        &[Answer::RD_KAFKA_RESP_ERR_UNKNOWN; MANY],
+    );
+    let member = Child::member(&broker, &database);
+    member.reports("does not answer").await;
+
+    cluster.clear_request_errors(Request::ListOffsets);
+    broker.committed(0, 20).await;
+    assert_worked_once_in_order(&database, 20).await;
+    assert!(!member.output().contains("replaces its"));
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_topics_id_still_counts_if_the_first_attempt_to_read_it_or_to_survey_the_log_fails() {
     for request in [Request::OffsetFetch, Request::ListOffsets] {
         let ((broker, cluster), database) = (start_mock(), prepared().await);
