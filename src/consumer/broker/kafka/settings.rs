@@ -83,7 +83,7 @@ impl Settings {
     /// The creation of the other clients refuses a value that librdkafka does not know.
     pub(super) fn reset_policy(&self) -> ResetPolicy {
         let reset = self.0.get("auto.offset.reset").unwrap_or_default();
-        match reset.to_lowercase().as_str() {
+        match reset.trim().to_lowercase().as_str() {
             "latest" | "largest" | "end" => ResetPolicy::Latest,
             "error" => ResetPolicy::Error,
             _ => ResetPolicy::Earliest,

@@ -1,6 +1,9 @@
 //! The connections to RabbitMQ: one that consumes, and one that publishes copies of messages.
 
-use std::{fmt, sync::atomic::AtomicBool};
+use std::{
+    fmt, io,
+    sync::{Arc, atomic::AtomicBool},
+};
 
 use lapin::{
     BasicProperties, Channel, Confirmation, Connection, ConnectionProperties, Consumer, ErrorKind,
@@ -13,7 +16,7 @@ use lapin::{
     types::{AMQPValue, FieldTable, ShortString},
     uri::AMQPUri,
 };
-use tokio::sync::Mutex;
+use tokio::sync::{Mutex, oneshot};
 
 use super::{ACCESS_REFUSED, arrivals::Arrivals};
 use crate::consumer::BoxError;
@@ -88,8 +91,30 @@ pub(super) struct Link {
 }
 
 impl Link {
+    /// Connects, and begins to consume the queue.
+    ///
+    /// This has a task of its own. If lapin is cancelled while it subscribes, the broker can keep a
+    /// consumer that nobody reads, and to which it sends the messages.
+    pub(super) async fn subscribed(
+        address: Address,
+        prefetch: usize,
+    ) -> lapin::Result<(Arc<Self>, Consumer)> {
+        let (reply, answer) = oneshot::channel();
+        tokio::spawn(async move {
+            let subscribing = async {
+                let link = Self::open(address).await?;
+                let messages = link.subscribe(prefetch).await?;
+                Ok((Arc::new(link), messages))
+            };
+            if let Err(Ok((unwanted, _messages))) = reply.send(subscribing.await) {
+                unwanted.close().await;
+            }
+        });
+        answer.await.map_err(io::Error::other)?
+    }
+
     /// Connects, and checks that the dead-letter queue exists.
-    pub(super) async fn open(address: Address) -> lapin::Result<Self> {
+    async fn open(address: Address) -> lapin::Result<Self> {
         let connection = address.connect().await?;
         let mut channel = connection.create_channel().await?;
         inspect(&channel, &address.dead_letter_queue).await?;
@@ -116,7 +141,7 @@ impl Link {
     }
 
     /// Begins to consume the queue, with at most `prefetch` unacknowledged messages.
-    pub(super) async fn subscribe(&self, prefetch: usize) -> lapin::Result<Consumer> {
+    async fn subscribe(&self, prefetch: usize) -> lapin::Result<Consumer> {
         // AMQP's prefetch count has only 16 bits.
         let prefetch = u16::try_from(prefetch).unwrap_or(u16::MAX);
         self.channel

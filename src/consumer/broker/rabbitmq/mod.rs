@@ -246,8 +246,8 @@ impl RabbitSource {
     }
 
     async fn open_subscription(&self) -> lapin::Result<Subscription> {
-        let link = Arc::new(Link::open(self.address.clone()).await?);
-        let messages = link.subscribe(self.prefetch.window()).await?;
+        let (link, messages) =
+            Link::subscribed(self.address.clone(), self.prefetch.window()).await?;
         let question = QueueQuestion::new(Arc::downgrade(&link));
         let hold_limit = tokio::spawn(hold_limit::enforce(Arc::downgrade(&link)));
         Ok(Subscription {
