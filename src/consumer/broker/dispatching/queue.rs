@@ -18,7 +18,7 @@ use crate::consumer::{
             pause::{Attempt, FailedMessage, Identity},
             quorum_queue_limits::DeliveryLimit,
             retry_limits::History,
-            returned::Returned,
+            returned::{Failures, Returned},
         },
         source::{Receipt, Received},
         timeouts::LONGEST_WAIT,
@@ -59,7 +59,7 @@ pub(crate) struct Held<R> {
     pub(crate) history: History,
     pub(crate) arrived_at: Instant,
     /// When the message may be processed: its arrival time, or the end of its pause before a retry.
-    pub(crate) due: Instant,
+    due: Instant,
     /// A message without an ordering key never waits for another message.
     ordering_key: Option<OrderingKey>,
     /// The place of the message in the order of arrival.
@@ -69,6 +69,32 @@ pub(crate) struct Held<R> {
 impl<R> Held<R> {
     pub(crate) fn delay(&mut self, now: Instant, wait: Duration) {
         self.due = now + wait.min(LONGEST_WAIT);
+    }
+
+    /// Keeps the failures of a revoked message for its redelivery.
+    fn leave_failures_in(&mut self, returned: &mut Returned) {
+        if let Some(id) = &self.id {
+            let failures = Failures {
+                history: mem::take(&mut self.history),
+                attempt: self.delivery.attempt,
+                due: self.due,
+            };
+            returned.remember(id, &self.delivery, failures);
+        }
+    }
+
+    /// Lets a redelivered message continue with its attempts, and with the wait for the next one.
+    fn resume_from(&mut self, returned: &mut Returned) {
+        if let Some(id) = &self.id
+            && let Some(failures) = returned.take(id, &self.delivery)
+        {
+            self.history.add_earlier(&failures.history);
+            self.delivery.attempt += failures.attempt - 1;
+            // Near its delivery limit, a message must not sleep through further returns.
+            if !self.limit.is_reached && self.limit.back_of_queue.is_none() {
+                self.due = self.due.max(failures.due);
+            }
+        }
     }
 
     /// Whether the message has not had to wait for a retry yet.
@@ -341,7 +367,7 @@ impl<R: Receipt> Queue<R> {
             let now = Instant::now();
             for mut held in self.unschedule_all() {
                 if held.is_revoked() {
-                    self.returned.remember(&mut held);
+                    held.leave_failures_in(&mut self.returned);
                     self.schedule_follower(&held, now);
                     revoked.push(held);
                 } else {
@@ -430,7 +456,7 @@ impl<R: Receipt> Queue<R> {
     /// Makes a message urgent, ready or asleep. No earlier message may have its ordering key.
     fn schedule(&mut self, mut held: Held<R>, now: Instant) {
         // A redelivery can arrive before its revoked original has left, so `push` is too early.
-        self.returned.restore(&mut held);
+        held.resume_from(&mut self.returned);
         if held.limit.is_reached {
             self.urgent.insert((held.due, held.number), held);
         } else if held.due <= now {

@@ -9,8 +9,8 @@ use uuid::Uuid;
 
 use super::{
     cursor::{Cursor, Entry, Position, Step},
-    group::Ending,
-    metadata::Commit,
+    errors::Ending,
+    metadata::{Commit, State},
     partition::Partition,
     settings::ResetPolicy,
     survey::{Log, Survey},
@@ -24,25 +24,6 @@ const MAX_REPEAT_AGE: TimeDelta = TimeDelta::days(1);
 
 /// The bookmark of each assigned partition. Removing one revokes its records, and ends its commits.
 pub(super) type Bookmarks = HashMap<Partition, Bookmark>;
-
-/// The position moves only while a partition is being read. Each `cut` is what a halt would name.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum State {
-    Reading,
-    /// This may be another log. It is read from its beginning if its first record is recent.
-    Unproven {
-        cut: i64,
-    },
-    /// The next survey must choose the start, because librdkafka has left the position, or because
-    /// the group has none.
-    Suspended {
-        cut: i64,
-    },
-    /// No start is safe. Only a reset of the group's offset or a new topic ends this.
-    Halted {
-        cut: i64,
-    },
-}
 
 pub(super) struct Bookmark {
     partition: Partition,

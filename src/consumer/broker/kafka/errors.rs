@@ -1,4 +1,4 @@
-//! Decides which of librdkafka's errors end the run, and adds the remedy to its text.
+//! Decides what ends a client or the run, and adds the remedy to the text of librdkafka's errors.
 
 use rdkafka::error::{KafkaError, RDKafkaErrorCode as Code};
 
@@ -10,6 +10,15 @@ const BAD_CERTIFICATE: [&str; 5] = [
     "alert unsupported certificate",
     "alert unknown ca",
 ];
+
+/// Why a client must stop polling.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) enum Ending {
+    /// A new client must take over, and start at the committed offsets.
+    NewClient(&'static str),
+    /// The run ends, because `auto.offset.reset` is `error`.
+    NoValidOffset(String),
+}
 
 /// What an error means for the consumer.
 #[derive(Debug, PartialEq, Eq)]

@@ -18,6 +18,7 @@ use rdkafka::{
 use super::{
     bookmarks::Bookmarks,
     commit_offsets,
+    errors::Ending,
     outages::Outages,
     partition::Partition,
     renewable::Renewable,
@@ -34,24 +35,15 @@ const OFFSET_FACILITY: &str = "OFFSET";
 
 pub(super) type Client = BaseConsumer<Group>;
 
-/// Why a client must stop polling.
-#[derive(Debug, PartialEq, Eq)]
-pub(super) enum Ending {
-    /// A new client must take over, and start at the committed offsets.
-    NewClient(&'static str),
-    /// The run ends, because `auto.offset.reset` is `error`.
-    NoValidOffset(String),
-}
-
 /// The state of one client. librdkafka's callbacks run on the polling thread, so no other thread
 /// takes these locks.
 pub(super) struct Group {
-    pub(super) settings: Settings,
+    settings: Settings,
     pub(super) topics: BTreeSet<String>,
     pub(super) inspector: Arc<Renewable<Inspector>>,
     pub(super) outages: Outages,
     pub(super) bookmarks: Mutex<Bookmarks>,
-    pub(super) topic_ids: Mutex<TopicIds>,
+    topic_ids: Mutex<TopicIds>,
     ending: Mutex<Option<Ending>>,
     /// The text of librdkafka's latest error, saved here because `poll` returns only an error code.
     latest_error_text: Mutex<String>,
@@ -135,7 +127,7 @@ impl Group {
         }
     }
 
-    pub(super) fn learn_topic_ids(&self, survey: &Survey) {
+    fn learn_topic_ids(&self, survey: &Survey) {
         // librdkafka never fetches from a new topic whose leader epoch is lower than the old one's.
         if lock(&self.topic_ids).learn(survey) {
             self.end(Ending::NewClient("a topic was created again"));
@@ -154,8 +146,19 @@ impl Group {
     }
 
     fn assign_partitions(&self, client: &Client, assigned: &TopicPartitionList) {
-        match starts::choose(client, assigned) {
-            Ok(bookmarks) => lock(&self.bookmarks).extend(bookmarks),
+        // The survey comes first, so that an old topic's offset never gets the id of a new topic.
+        let partitions = assigned.elements().iter().map(Partition::of).collect();
+        let survey = Survey::take(&self.inspector.get(), &self.topics, partitions);
+        self.learn_topic_ids(&survey);
+
+        let policy = self.settings.reset_policy();
+        match starts::choose(client, assigned, &survey, &lock(&self.topic_ids), policy) {
+            Ok((bookmarks, ending)) => {
+                lock(&self.bookmarks).extend(bookmarks);
+                if let Some(ending) = ending {
+                    self.end(ending);
+                }
+            }
             Err(error) => {
                 tracing::warn!(
                     %error,

@@ -10,13 +10,29 @@ use std::fmt;
 
 use uuid::Uuid;
 
-use super::{
-    bookmarks::State,
-    cursor::{Epoch, Position},
-};
+use super::cursor::{Epoch, Position};
 
 /// The first word of the metadata, with the number of its format.
 const FORMAT: &str = "inboxd:4";
+
+/// The position moves only while a partition is being read. Each `cut` is what a halt would name.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum State {
+    Reading,
+    /// This may be another log. It is read from its beginning if its first record is recent.
+    Unproven {
+        cut: i64,
+    },
+    /// The next survey must choose the start, because librdkafka has left the position, or because
+    /// the group has none.
+    Suspended {
+        cut: i64,
+    },
+    /// No start is safe. Only a reset of the group's offset or a new topic ends this.
+    Halted {
+        cut: i64,
+    },
+}
 
 /// What the group remembers about a partition.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -18,8 +18,8 @@ use super::{
     buffer::{self, Record},
     commit_offsets,
     cursor::Entry,
-    errors::{self, Consequence},
-    group::{Client, Ending},
+    errors::{self, Consequence, Ending},
+    group::Client,
     log_watch::LogWatch,
     native,
     partition::Partition,
@@ -109,7 +109,7 @@ impl Poller<'_> {
         for (position, epoch) in positions.elements().iter().zip(native::epochs(&positions)) {
             if let Offset::Offset(next) = position.offset()
                 && let Some(bookmark) = bookmarks.get_mut(&Partition::of(position))
-                && bookmark.cursor.next.is_none_or(|ours| ours.offset != next)
+                && bookmark.cursor.next.is_some_and(|ours| ours.offset != next)
             {
                 let offset = next - 1;
                 bookmark.follow(Entry { offset, epoch });

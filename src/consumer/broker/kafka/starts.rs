@@ -5,40 +5,45 @@
 
 use std::time::Duration;
 
-use rdkafka::{Offset, TopicPartitionList, consumer::Consumer, error::KafkaResult};
+use rdkafka::{
+    Offset, TopicPartitionList,
+    consumer::{BaseConsumer, Consumer, ConsumerContext},
+    error::KafkaResult,
+};
 
 use super::{
     bookmarks::{Bookmark, Bookmarks},
-    group::{Client, Ending},
+    errors::Ending,
     metadata::{self, Commit},
     partition::Partition,
     settings::ResetPolicy,
     survey::Survey,
+    topic_ids::TopicIds,
 };
-use crate::consumer::lock;
 
 const COORDINATOR_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Returns the bookmarks of these partitions, and writes their starts into `assigned`, which
-/// librdkafka is about to apply. Fails if the group's offsets cannot be read.
-pub(super) fn choose(client: &Client, assigned: &TopicPartitionList) -> KafkaResult<Bookmarks> {
-    let group = client.context();
-    let policy = group.settings.reset_policy();
-    // The survey comes first, so that an old topic's offset never gets the id of a new topic.
-    let partitions = assigned.elements().iter().map(Partition::of).collect();
-    let survey = Survey::take(&group.inspector.get(), &group.topics, partitions);
-    group.learn_topic_ids(&survey);
+/// Returns the bookmarks of these partitions, and why the run must end, if it must. Writes their
+/// starts into `assigned`, which librdkafka is about to apply. Fails if the group's offsets cannot
+/// be read.
+pub(super) fn choose<C: ConsumerContext>(
+    client: &BaseConsumer<C>,
+    assigned: &TopicPartitionList,
+    survey: &Survey,
+    topic_ids: &TopicIds,
+    policy: ResetPolicy,
+) -> KafkaResult<(Bookmarks, Option<Ending>)> {
     let commits = client.committed_offsets(assigned.clone(), COORDINATOR_TIMEOUT)?;
     // A member has received the cluster's id before it joins, if the cluster has one.
     let cluster_id = client.client().fetch_cluster_id(Duration::ZERO);
 
-    let mut bookmarks = Bookmarks::new();
+    let (mut bookmarks, mut ending) = (Bookmarks::new(), None);
     for commit in commits.elements() {
         // After an error the offset is invalid too, although the group may have a position.
         commit.error()?;
         let partition = Partition::of(&commit);
         let place = metadata::place_of(cluster_id.as_deref().unwrap_or(""), &partition.topic);
-        let topic_id = lock(&group.topic_ids).last_read(&partition.topic);
+        let topic_id = topic_ids.last_read(&partition.topic);
         let mut bookmark = Bookmark::new(partition.clone(), place, topic_id, survey.asked_at);
         if let Offset::Offset(offset) = commit.offset() {
             bookmark.resume(Commit::read(offset, commit.metadata(), place));
@@ -47,26 +52,27 @@ pub(super) fn choose(client: &Client, assigned: &TopicPartitionList) -> KafkaRes
             .is_none_or(|id| Some(id) == topic_id)
         {
             // A topic that was created again is read from its beginning under any policy.
-            report_missing_offset(client, &partition, &survey);
+            ending = ending.or(report_missing_offset(&partition, survey, policy));
         }
-        if let Some(ending) = bookmark.compare(&survey, policy) {
-            group.end(ending);
-        }
+        ending = ending.or(bookmark.compare(survey, policy));
 
         if let Some(mut element) = assigned.find_partition(&partition.topic, partition.number) {
             element.set_offset(bookmark.start())?;
         }
         bookmarks.insert(partition, bookmark);
     }
-    Ok(bookmarks)
+    Ok((bookmarks, ending))
 }
 
 /// Warns about the records that a group without an offset misses, or ends the run.
-fn report_missing_offset(client: &Client, partition: &Partition, survey: &Survey) {
-    let group = client.context();
+fn report_missing_offset(
+    partition: &Partition,
+    survey: &Survey,
+    policy: ResetPolicy,
+) -> Option<Ending> {
     let missing = format!("the consumer group has no offset in {partition}");
-    match (group.settings.reset_policy(), survey.log(partition)) {
-        (ResetPolicy::Error, _) => group.end(Ending::NoValidOffset(missing)),
+    match (policy, survey.log(partition)) {
+        (ResetPolicy::Error, _) => return Some(Ending::NoValidOffset(missing)),
         (ResetPolicy::Latest, _) => tracing::warn!(
             "{missing}, and starts at its end because auto.offset.reset is latest; earlier records \
              are not processed"
@@ -79,4 +85,5 @@ fn report_missing_offset(client: &Client, partition: &Partition, survey: &Survey
         ),
         (ResetPolicy::Earliest, _) => {}
     }
+    None
 }

@@ -4,17 +4,13 @@
 use std::{
     collections::HashMap,
     hash::{DefaultHasher, Hash, Hasher},
-    mem,
     time::Duration,
 };
 
 use tokio::time::Instant;
 
 use super::retry_limits::History;
-use crate::consumer::{
-    MessageId,
-    broker::{delivery::RawDelivery, dispatching::queue::Held},
-};
+use crate::consumer::{MessageId, broker::delivery::RawDelivery};
 
 /// A message that goes to another process may never come back. To forget one only gives it more
 /// attempts, so all are forgotten at this number.
@@ -24,53 +20,40 @@ const MAX_MESSAGES: usize = 10_000;
 /// leaves time for a dozen standbys to hold the message in turn.
 const MAX_ABSENCE: Duration = Duration::from_secs(6 * 60 * 60);
 
+/// The failures by the id of their message, with its [`fingerprint`].
 #[derive(Default)]
-pub(crate) struct Returned(HashMap<MessageId, Failures>);
+pub(crate) struct Returned(HashMap<MessageId, (u64, Failures)>);
 
-struct Failures {
-    /// Tells messages apart that share an id, such as those of two tenants, or a replay.
-    fingerprint: u64,
-    history: History,
-    attempt: u32,
-    due: Instant,
+pub(crate) struct Failures {
+    pub(crate) history: History,
+    /// The number and the time of the next attempt.
+    pub(crate) attempt: u32,
+    pub(crate) due: Instant,
 }
 
 impl Returned {
-    /// Keeps the history of a revoked message, if that has brought it closer to a dead letter.
-    pub(crate) fn remember<R>(&mut self, held: &mut Held<R>) {
-        let Some(id) = held.id.as_ref().filter(|_| held.history.counts()) else {
+    /// Keeps the failures of a revoked message, if they have brought it closer to a dead letter.
+    pub(crate) fn remember(&mut self, id: &MessageId, delivery: &RawDelivery, failures: Failures) {
+        if !failures.history.counts() {
             return;
-        };
+        }
         if self.0.len() >= MAX_MESSAGES {
             self.0.clear();
         }
-        let failures = Failures {
-            fingerprint: fingerprint(&held.delivery),
-            history: mem::take(&mut held.history),
-            attempt: held.delivery.attempt,
-            due: held.due,
-        };
-        self.0.insert(id.clone(), failures);
+        self.0.insert(id.clone(), (fingerprint(delivery), failures));
     }
 
-    /// Lets a redelivered message continue with its attempts, and with the wait for the next one.
-    pub(crate) fn restore<R>(&mut self, held: &mut Held<R>) {
-        if let Some(id) = &held.id
-            && let Some(failures) = self.0.get(id)
-            && failures.fingerprint == fingerprint(&held.delivery)
-            && failures.due.elapsed() < MAX_ABSENCE
-        {
-            held.history.add_earlier(&failures.history);
-            held.delivery.attempt += failures.attempt - 1;
-            // Near its delivery limit, a message must not sleep through further returns.
-            if !held.limit.is_reached && held.limit.back_of_queue.is_none() {
-                held.due = held.due.max(failures.due);
-            }
-            self.0.remove(id);
+    /// Returns the failures of an earlier delivery of this message.
+    pub(crate) fn take(&mut self, id: &MessageId, delivery: &RawDelivery) -> Option<Failures> {
+        if self.0.get(id)?.0 != fingerprint(delivery) {
+            return None;
         }
+        let (_, failures) = self.0.remove(id)?;
+        (failures.due.elapsed() < MAX_ABSENCE).then_some(failures)
     }
 }
 
+/// Tells messages apart that share an id, such as those of two tenants, or a replay.
 fn fingerprint(delivery: &RawDelivery) -> u64 {
     let mut hasher = DefaultHasher::new();
     (&delivery.topic, &delivery.position).hash(&mut hasher);

@@ -166,6 +166,12 @@ async fn a_new_leader_that_has_not_compacted_its_log_causes_no_rewind_during_a_b
         if number % 1_000 == 999 {
             confirmation.await.unwrap().unwrap();
         }
+        // The group was up to date before it fell behind.
+        if number == 999 {
+            let member = Child::member(&broker, &database);
+            broker.committed(0, 1_000).await;
+            member.terminate().await;
+        }
     }
     let size = |node: &Node| -> u64 {
         let log = node::log_file(node.folder.path(), &topic, 0);
