@@ -110,7 +110,7 @@ async fn a_topic_that_is_created_again_with_old_records_halts_until_the_reset() 
         let member = member_at_25(&mut broker, &database).await;
         member.signal("STOP");
         broker.create_again().await;
-        broker.send_stamped(25..85, in_minutes(-9 * 24 * 60)).await;
+        broker.send_stamped(25..85, in_minutes(OLD_MINUTES)).await;
         member.signal("CONT");
         member.reports("the whole log was replaced").await;
         member.terminate().await;
