@@ -111,7 +111,9 @@ async fn clients_that_have_forgotten_their_only_broker_are_replaced() {
     // The producer of dead letters then meets the fault too.
     broker
         .config
-        .set("topic.metadata.refresh.interval.ms", "500");
+        .set("topic.metadata.refresh.interval.ms", "500")
+        // librdkafka's own recovery wins a race at times, and would then hide the fault.
+        .set("metadata.recovery.strategy", "none");
     broker
         .publish(&[message(0, "sound"), message("first", "malformed")])
         .await;
