@@ -200,7 +200,7 @@ rules as not materialized (
   select ev_class as oid, rulename from pg_rewrite
   where ev_type = '2' or ev_type = '3' and ev_enabled in ('O', 'A')  -- 2: update, 3: insert
 ),
--- The plain indexes that stand for serial keys are included: see sql/partitions/copy_indexes.sql.
+-- The plain indexes that stand for former keys are included: see sql/partitions/copy_indexes.sql.
 unique_indexes as not materialized (
   select indrelid as oid, indexrelid, indisunique or indisexclusion as is_enforced,
   json_build_object(
@@ -290,7 +290,7 @@ relations as materialized (
       array(
         select facts from unique_indexes where oid = member.oid and not is_enforced
         order by indexrelid
-      ) as serial_indexes,
+      ) as former_keys,
       -- Other objects that can refuse or change a row.
       array(select facts from triggers where oid = member.oid) as triggers,
       array(select rulename from rules where oid = member.oid and relhasrules) as rules,
@@ -382,7 +382,14 @@ facts as (
     -- The columns that have a sequence, and are in an index.
     array(
       select json_build_object(
-        'column', id.attname, 'name', used.oid::regclass, 'needs_scan', indexes.needs_scan)
+        'column', id.attname, 'name', used.oid::regclass, 'oid', used.oid::bigint,
+        'needs_scan', indexes.needs_scan,
+        'is_readable', (
+          select has_table_privilege(owner.relowner, used.oid, 'select')
+            and has_schema_privilege(owner.relowner, sequence.relnamespace, 'usage')
+          from pg_class as owner, pg_class as sequence
+          where owner.oid = parent.oid and sequence.oid = used.oid
+        ) is true)
       from (
         select adnum, refobjid from pg_attrdef
         join pg_depend on classid = 'pg_attrdef'::regclass and objid = pg_attrdef.oid

@@ -1,5 +1,5 @@
 -- unique_keys: the unique indexes of a table, with their columns and conditions as SQL. They
--- include the plain indexes that a partition has instead of serial keys.
+-- include the plain indexes that a partition has instead of further keys.
 -- It reads the table `inbox`, or the one that is named with `set inboxd."table" = 'orders'`.
 select
   (

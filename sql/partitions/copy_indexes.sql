@@ -1,5 +1,6 @@
--- copy_indexes: copies indexes of an earlier partition to a new one. Each serial key becomes a
--- plain index, which tables.sql and unique_keys.sql recognise by its name.
+-- copy_indexes: copies indexes of an earlier partition to a new one. Each former key becomes a
+-- plain index, which tables.sql and unique_keys.sql recognise by its name. That name is stored, and
+-- so says `serial` for any kind of key.
 do $body$
 declare
   copy record;
@@ -8,7 +9,7 @@ begin
   for copy in
     with index as (
       select indexrelid, indrelid, indisunique,
-        indexrelid = any (array[{serial_keys}]::regclass[]) as is_serial_key,
+        indexrelid = any (array[{former_keys}]::regclass[]) as is_former_key,
         substr(pg_get_indexdef(indexrelid), length(format('create %sindex %I on %s%s ',
           case when indisunique then 'unique ' end, relname,
           case relkind when 'I' then 'only ' end, indrelid::regclass))) as definition
@@ -18,11 +19,11 @@ begin
     select * from index
     where indexrelid = any (array[{indexes}]::regclass[])
       -- The attach gives each index of the inbox the oldest one that matches it, and both are then
-      -- dropped together. So an index like that of a serial key gets an earlier copy of its own.
-      or not indisunique and definition in (select definition from index where is_serial_key)
-    order by is_serial_key, indexrelid
+      -- dropped together. So an index like that of a former key gets an earlier copy of its own.
+      or not indisunique and definition in (select definition from index where is_former_key)
+    order by is_former_key, indexrelid
   loop
-    if copy.is_serial_key then
+    if copy.is_former_key then
       for number in 1..100000 loop
         index_name := format('inboxd_serial_%s_%s', number, (parse_ident({partition}))[2]);
         exit when not exists (select from pg_class where relname = index_name);

@@ -33,7 +33,7 @@ pub(crate) fn adopt_again(database: &Database, inbox: &Inbox) -> Command {
     command
 }
 
-/// Whether the inbox has a further unique key that an adoption keeps only on request.
+/// Whether the inbox has a further unique key whose loss an adoption must be told to accept.
 fn has_accepted_keys(inbox: &Inbox) -> bool {
     let table = &inbox.parent;
     table

@@ -60,18 +60,16 @@ pub(super) fn choose_key(
     Ok(key)
 }
 
-/// Reports each further unique key that the application fills, because only the partitions can
-/// enforce it. Such a key stops the adoption, unless the operator has accepted that.
+/// Reports each further unique key that the application fills, because the application may rely on
+/// it. Such a key stops the adoption, unless the operator has accepted its loss.
 pub(super) fn check_other_keys(
     table: &Parent,
     source: &Source,
     key: &Key,
     is_accepted: bool,
 ) -> Vec<Finding> {
-    const CONSEQUENCES: &str = "`on conflict do nothing` silently skips a new message that \
-                                violates this key. Also, a migration that drops the key has no \
-                                effect on the partitions, because each partition has its own copy \
-                                of the key";
+    const CONSEQUENCE: &str = "The daily partitions get a plain index instead, so a new message \
+                               is stored even if it repeats a value of this key";
 
     let mut found = Vec::new();
     for index in candidate_keys(source) {
@@ -79,16 +77,14 @@ pub(super) fn check_other_keys(
             continue;
         }
         let name = &index.name.name;
-        let cause = format!("the unique key {name} will be enforced only within each partition");
+        let cause = format!("the unique key {name} will no longer be enforced");
         found.push(if is_accepted {
-            let remedy =
-                format!("{CONSEQUENCES}. See docs/adopting.md for how to drop the key later");
-            Finding::warning(cause, remedy)
+            Finding::warning(cause, CONSEQUENCE)
         } else {
             let remedy = format!(
-                "Drop that key before the adoption. If you keep it, {CONSEQUENCES}. To keep the \
-                 key anyway, add --accept-differences. Keeping the key is safe if its values \
-                 never repeat, as with an id that your ORM generates for each row"
+                "{CONSEQUENCE}. That is harmless if the values never repeat, as with an id that \
+                 your ORM generates. If your application relies on the key, enforce it in another \
+                 table first. Then add --accept-differences"
             );
             Finding::change(cause, remedy)
         });

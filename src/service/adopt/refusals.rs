@@ -7,18 +7,14 @@ use super::{
     report::Finding,
 };
 use crate::service::{
-    error::{Error, Result},
+    error::Error,
     format,
     inbox::{
-        DAY_COLUMN, Defect, Identifier, Inbox, Key, LaggingSequence, Parent, PartitionBy,
-        QualifiedName, Settings, TableObject,
+        DAY_COLUMN, Defect, Identifier, Inbox, Key, Parent, PartitionBy, QualifiedName, Settings,
+        TableObject,
     },
     inspect,
-    postgres::{
-        Session, Sql,
-        catalog::{self, Patience},
-        remedy_sql, sql,
-    },
+    postgres::{Sql, remedy_sql, sql},
     run::command::Command,
 };
 
@@ -468,24 +464,6 @@ pub(super) fn check_uuid_key(key: &Key, source: &Source) -> Option<Finding> {
         cause,
         "Such a table cannot be partitioned by UUIDv7 ids. Leave out --partition-by",
     ))
-}
-
-/// Refuses each sequence that is about to repeat stored ids. The original table and the result of
-/// an undo have a unique key on them, and `on conflict do nothing` hides its violations.
-pub(super) async fn check_sequences(
-    session: &mut Session,
-    table: &Parent,
-    key: &Key,
-) -> Result<Vec<Finding>> {
-    let explain = |sequence: &LaggingSequence| {
-        let remedy = format!(
-            "A new message with such an id could be skipped as if it were a duplicate. Run `{}`",
-            remedy_sql::advance_sequence(&table.name, sequence)
-        );
-        Finding::refusal(sequence.to_string(), remedy)
-    };
-    let found = catalog::lagging_sequences(session, table, key, Patience::OfCommand).await?;
-    Ok(found.iter().map(explain).collect())
 }
 
 /// Refuses a table whose partitions cannot be continued, because one of them never ends.

@@ -3,8 +3,13 @@
 use super::report::Finding;
 use crate::service::{
     error::Result,
-    inbox::{Identifier, Parent},
-    postgres::{Role, Session, scan_limit, sql, sql_file},
+    health::advice_on_sequence,
+    inbox::{Identifier, Key, Parent},
+    postgres::{
+        Role, Session,
+        catalog::{self, Search},
+        scan_limit, sql, sql_file,
+    },
 };
 
 /// The number of ids that are checked. That is all of them in a table that an adoption partitions.
@@ -62,6 +67,41 @@ pub(super) async fn check_uuidv7_ids(
         "inboxd cannot assign these values to daily partitions. Adopt an ordinary table without \
          --partition-by instead",
     )))
+}
+
+/// Refuses each sequence that is about to repeat stored ids. The original table and the result of
+/// an undo have a unique key on them, and `on conflict do nothing` hides its violations.
+pub(super) async fn check_sequences(
+    session: &mut Session,
+    table: &Parent,
+    key: &Key,
+) -> Result<Vec<Finding>> {
+    const CONSEQUENCE: &str = "A new message with such an id could be skipped as if it were a \
+                               duplicate";
+
+    let mut findings = Vec::new();
+    for sequence in &table.indexed_sequences {
+        if sequence.is_readable || key.names().contains(&sequence.column) {
+            continue;
+        }
+        findings.push(Finding::warning(
+            format!(
+                "the table's owner may not read the sequence {}, so inboxd cannot be sure that it \
+                 repeats no stored value of the column {}",
+                sequence.name, sequence.column
+            ),
+            format!("{CONSEQUENCE}. Check that the sequence is beyond all stored ids"),
+        ));
+    }
+
+    let limit = scan_limit::of_table(session, table).await?;
+    let search = Search::Thorough { limit };
+    for sequence in catalog::lagging_sequences(session, table, key, search).await? {
+        let advice = advice_on_sequence(&table.name, &sequence);
+        let remedy = format!("{CONSEQUENCE}. {advice}");
+        findings.push(Finding::refusal(sequence.to_string(), remedy));
+    }
+    Ok(findings)
 }
 
 /// Returns a refusal if the table's default partition has rows. They would block the creation of

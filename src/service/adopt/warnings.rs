@@ -292,12 +292,13 @@ fn guard_notes(
         ));
     }
 
-    let is_serial_key =
-        |index: &Index| inbox.parent.has_serial_in(index) && !inbox.key.is_within(&index.columns);
-    if source.unique_indexes.iter().any(is_serial_key) {
+    let is_further_key = |index: &Index| !inbox.key.is_within(&index.columns);
+    if source.unique_indexes.iter().any(is_further_key) {
         notes.push(
-            "New partitions get a plain index instead of a unique key on a serial id, so that a \
-             repeated id does not make `on conflict do nothing` skip a new message."
+            "The message key is the only unique key of the daily partitions. The other keys \
+             become plain indexes, so that a repeated id does not make `on conflict do nothing` \
+             skip a new message. The original table keeps its keys, and can take new rows until \
+             the end of tomorrow."
                 .into(),
         );
     }

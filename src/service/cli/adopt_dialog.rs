@@ -322,6 +322,9 @@ fn explain_undone(name: &QualifiedName, undone: &Undone) -> String {
          cleanup job again. If the database has no other inbox, stop `inboxd serve`. See \
          docs/adopting.md for details.{saved_rows}"
     );
+    if let Some(change) = &undone.consumer_change {
+        text += &format!("\n{change}");
+    }
     if !undone.differences.is_empty() {
         text += "\nYou have accepted these differences:";
     }

@@ -346,8 +346,8 @@ pub(super) struct Adopt {
     #[arg(long, requires = "undo")]
     pub(super) accept_moves: bool,
 
-    /// Keep the table's other unique keys, even though they will be enforced only within each
-    /// partition.
+    /// Accept that the table's other unique keys will no longer be enforced. The daily partitions
+    /// get plain indexes instead.
     ///
     /// With `--undo`, continue even if the resulting table will differ from the expected table, and
     /// list the differences.

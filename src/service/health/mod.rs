@@ -29,6 +29,6 @@ pub(crate) use self::{
     inbox_view::{InboxView, Measure, NO_COUNTS},
     partition_view::{PartitionState, PartitionView},
     problem::{Problem, ProblemKind, Status},
-    remedies::problem_with_former_policy,
+    remedies::{advice_on_sequence, problem_with_former_policy},
     snapshot::Snapshot,
 };

@@ -12,8 +12,8 @@ use super::{Problem, ProblemKind as Kind, Status};
 use crate::service::{
     format,
     inbox::{
-        Defect, Identifier, Inbox, Likeness, LostAccess, MissingAccess, Policy, QualifiedName,
-        TableObject,
+        Defect, Identifier, Inbox, LaggingSequence, Likeness, LostAccess, MissingAccess, Policy,
+        QualifiedName, TableObject,
     },
     inspect::{SubscriberRisk, UnusableTable},
     plan::Phase,
@@ -313,11 +313,8 @@ pub(super) fn describe(
             )),
         ),
         Defect::LaggingSequence(sequence) => (
-            Problem::lagging_sequence(defect).remedy(format!(
-                "{} If your application supplies every id itself, drop the column's default or \
-                 identity instead.",
-                sql_remedy([remedy_sql::advance_sequence(inbox, sequence)])
-            )),
+            Problem::lagging_sequence(defect)
+                .remedy(format!("{}.", advice_on_sequence(inbox, sequence))),
             None,
         ),
         Defect::UnloggedPartitions(partitions) => failing(
@@ -630,4 +627,20 @@ pub(super) fn wider_index_problem(inbox: &Inbox, name: &Identifier, inboxd: &Com
 /// Formats the sentence of a remedy that asks the operator to run these statements.
 pub(super) fn sql_remedy(statements: impl IntoIterator<Item = Sql>) -> String {
     format!("Run `{}`.", Sql::join(statements, "; "))
+}
+
+/// The two remedies for a sequence that is behind its ids. Only the operator knows which applies.
+pub(crate) fn advice_on_sequence(table: &QualifiedName, sequence: &LaggingSequence) -> String {
+    let side_effect = if sequence.is_identity {
+        ", which also drops the sequence"
+    } else {
+        ""
+    };
+    format!(
+        "If new rows get the sequence's values, run `{}`. Sessions that have cached values of \
+         the sequence must reconnect. If your application makes every id itself, as it does with \
+         hi/lo, leave the sequence's value alone and run `{}`{side_effect}",
+        remedy_sql::advance_sequence(table, sequence),
+        remedy_sql::stop_using_sequence(table, sequence)
+    )
 }

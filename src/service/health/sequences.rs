@@ -9,7 +9,7 @@ use crate::service::{
     inbox::{Defect, Inbox, LaggingSequence, QualifiedName},
     postgres::{
         Session,
-        catalog::{self, Patience, statistics::StatisticsByTable},
+        catalog::{self, statistics::StatisticsByTable},
     },
 };
 
@@ -49,8 +49,8 @@ impl Sequences {
             if blockages.is_watching(table.oid) && live_rows == search.live_rows {
                 unchecked.push(table.name.clone());
             } else {
-                let patience = Patience::OfHealthCheck;
-                match catalog::lagging_sequences(session, table, &inbox.key, patience).await {
+                let quick = catalog::Search::Quick;
+                match catalog::lagging_sequences(session, table, &inbox.key, quick).await {
                     Ok(found) => search = Search { found, live_rows },
                     Err(error) if error.kind == ErrorKind::Unreachable => return Err(error),
                     // This role may not read the rows, or row-level security is forced.

@@ -221,6 +221,7 @@ impl GuardDefect {
 pub(crate) struct LaggingSequence {
     pub(crate) name: QualifiedName,
     pub(crate) column: Identifier,
+    pub(crate) is_identity: bool,
     /// The sequence's values are the multiples of `step`, plus `remainder`.
     pub(crate) step: i64,
     pub(crate) remainder: i64,

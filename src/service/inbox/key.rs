@@ -167,12 +167,12 @@ impl Key {
     }
 
     /// The unique indexes on which two messages with different keys can conflict, the oldest first.
-    /// Before them come the plain indexes that stand for serial keys.
+    /// Before them come the plain indexes that stand for former keys.
     pub(crate) fn other_indexes<'a>(
         &self,
         partition: &'a Relation,
     ) -> impl Iterator<Item = &'a Index> {
-        let indexes = partition.serial_indexes.iter();
+        let indexes = partition.former_keys.iter();
         indexes
             .chain(&partition.unique_indexes)
             .filter(|index| !self.is_within(&index.columns))

@@ -214,12 +214,18 @@ fn other_unique_indexes(table: &Parent, key: &Key, stored: &StoredPolicy) -> Opt
 
     // An index of the parent has a copy in each partition, and is reported once.
     let mut origins = BTreeSet::new();
+    // An adoption leaves no key on a guarded parent, so none of its keys can be an accepted one.
+    for index in &table.unique_indexes {
+        if table.is_guarded() && !key.is_within(&index.columns) {
+            origins.insert(index.origin.clone());
+        }
+    }
     for partition in table.attached() {
         if is_closed(partition, guard.as_ref()) {
             continue;
         }
         // The oldest indexes come first, and `other_keys` of them were there from the start.
-        let accepted = stored.other_keys.max(partition.serial_indexes.len());
+        let accepted = stored.other_keys.max(partition.former_keys.len());
         let added = key.other_indexes(partition).skip(accepted);
         let unsupported = partition
             .unique_indexes

@@ -22,48 +22,60 @@ pub(crate) fn set_logged(partition: &QualifiedName) -> Sql {
     sql!("alter table {partition} set logged", partition)
 }
 
-/// Moves a sequence past the stored ids. It never moves it back, however late it is run, and it
-/// keeps the series of values, which may alternate with that of another server.
+/// Moves a sequence past the stored ids, and does nothing if it is past them by then. It keeps the
+/// series of values, which may alternate with that of another server.
 pub(crate) fn advance_sequence(table: &QualifiedName, sequence: &LaggingSequence) -> Sql {
     let (column, step) = (&sequence.column, sequence.step);
-    let [further, furthest, is_within] = match step {
-        0.. => ["greatest", "max", "<="],
-        ..0 => ["least", "min", ">="],
+    let [furthest, is_within, reaches] = match step {
+        0.. => ["max", "<=", ">="],
+        ..0 => ["min", ">=", "<="],
     }
     .map(Sql::fixed);
 
-    let mut conditions = Vec::new();
-    if let Some(bound) = sequence.bound {
-        conditions.push(sql!(
-            "{column} {is_within} {bound}",
+    let id = sql!("{furthest}({column})", furthest, column);
+    let value = match step {
+        1 | -1 => id.clone(),
+        _ => sql!(
+            "(ceil(({id} - {first}) / {step}.0) * {step} + {first})",
+            id,
+            first = sequence.remainder,
+            step
+        ),
+    };
+    let filter = match sequence.bound {
+        Some(bound) => sql!(
+            " where {column} {is_within} {bound}",
             column,
             is_within,
             bound
-        ));
-    }
-    if step.unsigned_abs() > 1 {
-        let first = sequence.remainder;
-        conditions.push(sql!(
-            "mod({column} - {first}, {step}) = 0",
-            column,
-            first,
-            step
-        ));
-    }
-    let filter = if conditions.is_empty() {
-        Sql::default()
-    } else {
-        sql!(" where {all}", all = Sql::join(conditions, " and "))
+        ),
+        None => Sql::default(),
     };
     sql!(
-        "select setval({name}, {further}({furthest}({column})::bigint, nextval({name}))) \
-         from {table}{filter}",
+        "select setval({name}, {value}::bigint) from {table}{filter} \
+         having {id} {reaches} (select last_value + {step} * is_called::int from {sequence})",
         name = sequence.name.quoted(),
-        further,
-        furthest,
-        column,
+        sequence = sequence.name,
+        value,
         table,
         filter,
+        id,
+        reaches,
+        step,
+    )
+}
+
+pub(crate) fn stop_using_sequence(table: &QualifiedName, sequence: &LaggingSequence) -> Sql {
+    let source = Sql::fixed(if sequence.is_identity {
+        "identity"
+    } else {
+        "default"
+    });
+    sql!(
+        "alter table {table} alter {column} drop {source}",
+        table,
+        column = sequence.column,
+        source
     )
 }
 

@@ -157,7 +157,7 @@ async fn an_obstacle_that_appears_between_two_steps_fails_the_adoption() {
     for (migration, reason) in [
         (
             "alter table inbox add unique (topic)",
-            "inbox_topic_key will be enforced only within each partition",
+            "inbox_topic_key will no longer be enforced",
         ),
         (
             "create view recent as select topic from inbox",
@@ -335,7 +335,7 @@ async fn a_warning_needs_a_reason_in_the_table_or_its_statistics() {
     assert_eq!(
         warnings(&scenario, &["--key=event", "--accept-differences"]).await,
         [
-            "the unique key inbox_order_id_key will be enforced only within each partition",
+            "the unique key inbox_order_id_key will no longer be enforced",
             "the table's rows are updated unusually often: 1200 updates for 100 inserts",
             "a crash or a failover empties the unlogged table public.inbox",
         ]

@@ -1,8 +1,44 @@
 //! Which key `inboxd adopt` chooses, and what becomes of the table's other unique keys.
 
+mod further_keys;
 mod serial_ids;
 
 use super::*;
+
+const EVENTS: &str = "create table inbox (id bigserial primary key, event_id text not null unique)";
+const ADOPT: [&str; 3] = ["adopt", "--inbox=inbox", "--yes"];
+const UNDO: [&str; 3] = ["adopt", "--inbox=inbox", "--undo"];
+
+/// Stores 100 rows with the ids that the sequence will return next.
+const IMPORT: &str = "insert into inbox (id, event_id) overriding system value
+    select last_value + number, 'imported ' || last_value + number
+    from inbox_id_seq, generate_series(1, 100) as number";
+
+/// Delivers new events, and returns how many were stored.
+async fn deliver_new(scenario: &Scenario, count: u32) -> u64 {
+    let insert = format!(
+        "insert into inbox (event_id) select gen_random_uuid() from generate_series(1, {count})
+         on conflict do nothing"
+    );
+    attempt(&scenario.app, &insert).await.unwrap()
+}
+
+/// The table with one event, adopted two days ago, so that a new partition takes the rows.
+async fn adopted(table: &str) -> Scenario {
+    let scenario = Scenario::empty().await;
+    scenario.app.execute(table).await;
+    deliver_new(&scenario, 1).await;
+    scenario.ok(&[&ADOPT[..], &["--ahead=2"]].concat()).await;
+    scenario.skip_days(2);
+    scenario.run().await;
+    scenario
+}
+
+/// Runs the first statement of a remedy that contains `word`.
+async fn follow(scenario: &Scenario, text: &str, word: &str) {
+    let statement = text.split('`').find(|part| part.contains(word));
+    scenario.app.execute(statement.expect(text)).await;
+}
 
 #[tokio::test]
 async fn the_key_is_chosen_only_if_no_other_could_be_meant() {
@@ -127,51 +163,6 @@ async fn the_printed_command_adopts_a_table_with_a_generated_uuid_beside_its_key
     assert!(policy.contains("9 days") && policy.contains("topic = 'a'"));
     scenario.live_days(2).await;
     assert_eq!(scenario.deliver(1).await, Ok(0));
-}
-
-#[tokio::test]
-#[ignore = "slow"]
-async fn a_second_key_of_the_application_must_be_accepted_and_can_be_dropped_as_the_docs_say() {
-    let scenario = Scenario::empty().await;
-    let table = "create table inbox (event_id text primary key, order_id int unique,
-        id serial unique)";
-    scenario.app.execute(table).await;
-    let deliver = async |event: &str| {
-        let insert = format!("insert into inbox values ('{event}', 1) on conflict do nothing");
-        attempt(&scenario.app, &insert).await
-    };
-
-    let adopt = [
-        "adopt",
-        "--inbox=inbox",
-        "--yes",
-        "--key=event_id",
-        "--accept-differences",
-    ];
-    let stopped = scenario.inboxd(&adopt[..4]).run().await;
-    stopped.fails(1, "inbox_order_id_key will be enforced only within");
-    stopped.fails(1, "Drop that key before the adoption");
-    assert!(scenario.admin.is_inbox_ordinary().await);
-    scenario.ok(&adopt).await;
-    assert_eq!((deliver("a").await, deliver("b").await), (Ok(1), Ok(0)));
-
-    let docs = include_str!("../../../docs/adopting.md");
-    let (_, section) = docs.split_once("### Dropping a further key later").unwrap();
-    let script = section.split("```").nth(1).unwrap().strip_prefix("sql");
-    scenario.app.psql(script.unwrap()).await.unwrap();
-    assert_eq!(deliver("b").await, Ok(1));
-
-    // The next run creates a partition after the existing ones, and that one takes the inserts.
-    scenario.skip_days(9);
-    scenario.run().await;
-    for (event, rows) in [("a", 0), ("c", 1), ("d", 1)] {
-        assert_eq!(deliver(event).await, Ok(rows), "{event}");
-    }
-    assert_eq!(scenario.problems().await, [""; 0]);
-    scenario
-        .ok(&["adopt", "--inbox=inbox", "--undo", "--accept-differences"])
-        .await;
-    assert_eq!(deliver("e").await, Ok(1));
 }
 
 #[tokio::test]

@@ -1,18 +1,18 @@
-//! Finds the rows that cannot move into one table. A further unique key of an inbox holds at most
-//! within a partition, and a constraint that is `not valid` is checked for the first time when a
-//! row moves.
+//! Finds the rows that cannot move into one table. An inbox does not enforce further unique keys,
+//! and a constraint that is `not valid` is checked for the first time when a row moves.
 
 use serde::Deserialize;
 
 use super::pin::{self, Target};
 use crate::service::{
     adopt::{
-        refusals::check_sequences,
+        choose_key::is_generated_id,
         report::{Finding, Report},
+        stored_rows::check_sequences,
     },
     error::{Error, ErrorKind, Result},
     format,
-    inbox::{Column, Identifier, Inbox},
+    inbox::{Identifier, Inbox},
     postgres::{
         Session, Sql,
         catalog::{self, Unvalidated},
@@ -54,18 +54,20 @@ pub(super) async fn check_unique_keys(
         let examples: Vec<String> = scan_limit::fetch_json(session, &inbox.parent, query).await?;
 
         let columns = &key.columns;
-        let mut names = key.column_names.iter();
-        let is_serial =
-            |name: &&Identifier| inbox.parent.column(name).is_some_and(Column::is_serial);
-        let remedy = match names.find(is_serial) {
-            // These are different messages, and a deleted one would be processed again.
+        let names = key.column_names.iter();
+        let mut of_key = names.filter_map(|name| inbox.parent.column(name));
+        let how = match of_key.find(|column| is_generated_id(column)) {
             Some(id) => format!(
-                "Make sure that the sequence is beyond all stored ids. Then give all but one of \
-                 these rows a new id, with `update {} set {id} = default where CONDITION`",
-                inbox.name()
+                ", with `update {} set {} = default where CONDITION`",
+                inbox.name(),
+                id.name
             ),
-            None => "Delete or change all but one of these rows".into(),
+            None => String::new(),
         };
+        let remedy = format!(
+            "Give all but one of these rows another value{how}. If you delete a row instead, a \
+             redelivery of its message is processed again"
+        );
         for rows in examples {
             findings.push(Finding::change(
                 format!(

@@ -160,9 +160,9 @@ fn merge_descriptions(
     table
 }
 
-/// Finds one of [`Relation::serial_indexes`] in the description of its partition. If a later index
+/// Finds one of [`Relation::former_keys`] in the description of its partition. If a later index
 /// of the inbox has taken it over, it is described under that name.
-pub(super) fn serial_index<'a>(partition: &'a Description, index: &Index) -> Option<&'a Part> {
+pub(super) fn former_key<'a>(partition: &'a Description, index: &Index) -> Option<&'a Part> {
     let mut parts = partition.of_kind(Kind::Index);
     parts.find(|part| part.name == index.origin.name.0)
 }
@@ -174,8 +174,8 @@ fn keys_of_partition(
     inbox_name: &QualifiedName,
 ) -> Description {
     let mut keys = Description::default();
-    for (number, index) in (1..).zip(&partition.serial_indexes) {
-        if let Some(plain) = serial_index(current, index) {
+    for (number, index) in (1..).zip(&partition.former_keys) {
+        if let Some(plain) = former_key(current, index) {
             keys.set(Part {
                 kind: Kind::Key,
                 name: inbox_name.with_suffix(&format!("serial_key{number}")).name,

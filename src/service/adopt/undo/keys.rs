@@ -3,7 +3,7 @@
 
 use super::{
     description::{Description, Kind, Part, Rename},
-    expected::{Expected, serial_index},
+    expected::{Expected, former_key},
 };
 use crate::service::{
     inbox::{Identifier, Key, QualifiedName, Relation},
@@ -26,31 +26,31 @@ impl KeyChanges {
     ///
     /// 1. An old key comes back if it has held all the time: it contains the messages' key, or the
     ///    partition has the same index. One that an operator has removed would skip new messages.
-    ///    A serial key comes back in place of its plain index.
+    ///    A further key comes back in place of its plain index.
     /// 2. The partition loses the indexes that those replace, and its own on the messages' key.
     pub(super) fn plan(expected: &Expected, partition: &Relation, key: &Key) -> Self {
         let has_same_index = |keys: &Description, wanted: &Part| {
             keys.of_kind(Kind::Key)
                 .any(|other| index_definition(other) == index_definition(wanted))
         };
-        let mut serial_definitions = Vec::new();
-        let mut own_serial_indexes = Vec::new();
-        for index in &partition.serial_indexes {
-            let plain = serial_index(&expected.partition, index);
-            serial_definitions.extend(plain.map(index_definition));
+        let mut former_definitions = Vec::new();
+        let mut own_former_keys = Vec::new();
+        for index in &partition.former_keys {
+            let plain = former_key(&expected.partition, index);
+            former_definitions.extend(plain.map(index_definition));
             if index.origin.table == partition.name {
-                own_serial_indexes.extend(plain);
+                own_former_keys.extend(plain);
             }
         }
 
         let created = expected.table.of_kind(Kind::Key).filter(|old| {
             expected.implied_keys.contains(&old.name)
                 || has_same_index(&expected.partition, old)
-                || serial_definitions.contains(&index_definition(old))
+                || former_definitions.contains(&index_definition(old))
         });
         let message_key_index = key.find_index(&partition.unique_indexes);
         let own_keys = expected.partition.of_kind(Kind::Key);
-        let dropped = own_keys.chain(own_serial_indexes).filter(|own| {
+        let dropped = own_keys.chain(own_former_keys).filter(|own| {
             message_key_index.is_some_and(|index| index.name.name == own.name)
                 || has_same_index(&expected.table, own)
         });

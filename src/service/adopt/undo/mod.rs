@@ -82,6 +82,8 @@ pub(crate) struct Undone {
     pub(crate) differences: Vec<String>,
     /// The command that makes the same inbox again. `None` if the table was no inbox.
     pub(crate) adopt_again: Option<String>,
+    /// What the inserts need now that the table has further unique keys again.
+    pub(crate) consumer_change: Option<String>,
     /// The tables with the rows that retention holds have saved. They stay.
     pub(crate) saved_rows: Vec<QualifiedName>,
     /// The problems that are no longer reported.
@@ -125,6 +127,7 @@ impl Undo {
             report.notes.push(note);
         }
         report.notes.push(PREPARED_STATEMENTS.into());
+        report.notes.extend(consumer_change(&inbox));
         report.notes.extend(standby_note);
         report.notes.extend(target.expected.notes());
         report.notes.push(format!(
@@ -250,6 +253,7 @@ impl Undo {
             has_changed: true,
             differences: differences.iter().map(ToString::to_string).collect(),
             adopt_again: Some(adopt_again(&self.context.database, &inbox).line()),
+            consumer_change: consumer_change(&inbox),
             problems,
             ..Undone::default()
         })
@@ -404,6 +408,20 @@ impl Undo {
     fn event_sql(&self, text: String) -> Sql {
         self.context.event_sql(Some(&self.name), text)
     }
+}
+
+/// Asks for the conflict target that the adoption has ruled out, if the table needs one.
+fn consumer_change(inbox: &Inbox) -> Option<String> {
+    let key = &inbox.key;
+    let mut partitions = inbox.parent.attached();
+    let has_further_key = partitions.any(|partition| key.other_indexes(partition).count() > 0);
+    has_further_key.then(|| {
+        format!(
+            "After the undo, put the conflict target back into your inserts, as in \
+             `on conflict {key} do nothing`. Without it, a new message that violates one of the \
+             table's other unique keys is skipped as if it were a duplicate."
+        )
+    })
 }
 
 /// The removal of an emptied partition. Each attempt observes again, because a detach may be

@@ -396,8 +396,11 @@ pub(crate) enum Citus {
 /// The sequence of a column that is in an index.
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
 pub(crate) struct IndexedSequence {
+    pub(crate) oid: u32,
     pub(crate) name: QualifiedName,
     pub(crate) column: Identifier,
+    /// Whether the table's owner may select from the sequence.
+    pub(crate) is_readable: bool,
     /// Whether a partition lacks an ordinary index that begins with the column.
     pub(crate) needs_scan: bool,
 }

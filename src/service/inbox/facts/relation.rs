@@ -28,8 +28,8 @@ pub(crate) struct Relation {
     pub(crate) has_outgrown_statistics: bool,
     pub(crate) index_count: u64,
     pub(crate) unique_indexes: Vec<Index>,
-    /// The plain indexes that a partition has instead of an adopted table's serial keys.
-    pub(crate) serial_indexes: Vec<Index>,
+    /// The plain indexes that a partition has instead of an adopted table's further keys.
+    pub(crate) former_keys: Vec<Index>,
     pub(crate) is_unlogged: bool,
     /// Triggers cloned from the parent are listed only if enabled differently from the original.
     pub(crate) triggers: Vec<Trigger>,

@@ -9,7 +9,7 @@ pub(crate) mod statistics;
 mod tables;
 
 pub(crate) use self::{
-    sequences::{Patience, lagging_sequences},
+    sequences::{Search, lagging_sequences},
     server::{
         Connections, ServerState, connections, may_create_in, recent_wraparound, require_roles,
         restore_clients, server_state, today,

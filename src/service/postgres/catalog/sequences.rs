@@ -5,72 +5,66 @@ use std::time::Duration;
 
 use crate::service::{
     error::Result,
-    inbox::{Column, Key, LaggingSequence, Parent},
-    postgres::{
-        Role, Session,
-        script::{LOCK_TIMEOUT, STATEMENT_TIMEOUT},
-        sql, sql_file,
-    },
+    inbox::{Key, LaggingSequence, Parent},
+    postgres::{Role, Session, script::LOCK_TIMEOUT, sql, sql_file},
 };
 
-/// Only this many of a sequence's next values count, so that a stray huge id is no problem.
-const VALUES_AHEAD: i64 = 1_000;
-
-/// A table that cannot be scanned in this time is not checked, so that it can still be adopted.
-const SCAN_LIMIT: Duration = Duration::from_secs(10);
-
-/// How long the search may take.
+/// How far a search looks. Neither looks at all values, so that a stray huge id is no problem.
 #[derive(Clone, Copy)]
-pub(crate) enum Patience {
-    OfHealthCheck,
-    OfCommand,
+pub(crate) enum Search {
+    /// For the health check, which is repeated before the sequence gets much further.
+    Quick,
+    /// For a command, whose result must hold for days. It also checks a sequence that has never
+    /// been called, and a column that needs a scan, as in the key `(tenant, id)`.
+    Thorough { limit: Duration },
 }
 
 /// Checks each indexed serial column outside the message key. A table without one costs no query.
-/// Only a command checks a column that needs a scan, as in the key `(tenant, id)`.
 pub(crate) async fn lagging_sequences(
     session: &mut Session,
     table: &Parent,
     key: &Key,
-    patience: Patience,
+    search: Search,
 ) -> Result<Vec<LaggingSequence>> {
     let role = Role::owner_or_login(&table.owner);
+    let (values, lock_timeout, limit): (i64, _, _) = match search {
+        Search::Quick => (1_000, Duration::from_millis(20), Duration::from_secs(2)),
+        Search::Thorough { limit } => (100_000_000, LOCK_TIMEOUT, limit),
+    };
 
     let mut found = Vec::new();
     for sequence in &table.indexed_sequences {
-        let (lock_timeout, limit) = match (patience, sequence.needs_scan) {
-            (Patience::OfHealthCheck, false) => (Duration::from_millis(20), Duration::from_secs(2)),
-            (Patience::OfHealthCheck, true) => continue,
-            (Patience::OfCommand, false) => (LOCK_TIMEOUT, STATEMENT_TIMEOUT),
-            (Patience::OfCommand, true) => (LOCK_TIMEOUT, SCAN_LIMIT),
+        let Some(column) = table.column(&sequence.column) else {
+            continue;
         };
-        let column = &sequence.column;
-        let Some(largest_id) = table.column(column).and_then(Column::largest_serial_id) else {
+        let Some(largest_id) = column.largest_serial_id() else {
             continue;
         };
         // Each server of a distributed table has a range of ids of its own.
-        if key.names().contains(column) || table.is_distributed() {
+        if key.names().contains(&column.name) || table.is_distributed() {
             continue;
         }
+        let first_value = match search {
+            Search::Quick if sequence.needs_scan => continue,
+            Search::Thorough { .. } if sequence.is_readable => {
+                sql!("(select last_value from {name})", name = sequence.name)
+            }
+            _ => sql!("null"),
+        };
         let query = sql!(
             sql_file!("partitions/ids_ahead"),
             lock_timeout,
             table = table.name,
-            column,
-            column_name = column.0,
-            sequence = sequence.name.quoted(),
+            column = column.name,
+            column_name = column.name.0,
+            is_identity = column.is_identity,
+            sequence = sequence.oid,
+            first_value,
             largest_id,
-            values = VALUES_AHEAD,
+            values,
         );
-        let result: Result<Option<LaggingSequence>> = session.fetch_json(&role, query, limit).await;
-        match result {
-            Err(error) if error.is_cancelled() && sequence.needs_scan => tracing::warn!(
-                "{} is too large to check whether the sequence {} is beyond its stored ids",
-                table.name,
-                sequence.name
-            ),
-            result => found.extend(result?),
-        }
+        let lagging: Option<LaggingSequence> = session.fetch_json(&role, query, limit).await?;
+        found.extend(lagging);
     }
     Ok(found)
 }

@@ -114,8 +114,10 @@ fn create_table_sql(target: &Target, inbox: &Inbox) -> Vec<Sql> {
 /// Copies `plain_indexes` and an adopted table's further keys to a new partition, unless the parent
 /// has those keys. `None` if there is nothing to copy.
 ///
-/// A key on a serial id becomes a plain index, because a new message with a repeated id would be
-/// skipped like a duplicate. An id can be corrected afterwards, but a skipped message is gone.
+/// A key becomes a plain index where it is copied from the adopted table, because a new message
+/// with a repeated value would be skipped like a duplicate. A value can be corrected afterwards,
+/// but a skipped message is gone. A daily partition passes its unique keys on, since its operator
+/// has accepted them as such, unless they are on a serial id.
 fn copy_indexes_sql(
     partition: &QualifiedName,
     newest: &Relation,
@@ -123,16 +125,17 @@ fn copy_indexes_sql(
     plain_indexes: &[QualifiedName],
 ) -> Option<Sql> {
     let mut indexes: Vec<String> = plain_indexes.iter().map(QualifiedName::quoted).collect();
-    let mut serial_keys = Vec::new();
+    let mut former_keys = Vec::new();
+    let is_original = inbox.partition_by == PartitionBy::InboxDay && newest.is_adopted();
     // The oldest indexes come first. Copy only those that the table had when it became an inbox.
     let keys = inbox.key.other_indexes(newest);
     for index in keys.take(inbox.stored.other_keys) {
-        let is_plain = newest.serial_indexes.contains(index);
+        let is_plain = newest.former_keys.contains(index);
         if !is_plain && index.origin.table == *inbox.name() {
             continue;
         }
-        if is_plain || inbox.parent.has_serial_in(index) {
-            serial_keys.push(index.name.quoted());
+        if is_plain || is_original || inbox.parent.has_serial_in(index) {
+            former_keys.push(index.name.quoted());
         }
         indexes.push(index.name.quoted());
     }
@@ -143,7 +146,7 @@ fn copy_indexes_sql(
     Some(sql!(
         sql_file!("partitions/copy_indexes"),
         indexes,
-        serial_keys,
+        former_keys,
         inbox = inbox.name().quoted(),
         partition = partition.quoted()
     ))

@@ -28,6 +28,9 @@ const REVISIONS: [&str; 6] = [
 /// One day is held, and one is released. Each has three messages, of which one has been saved.
 const HOLDS_OF_REVISION_4: &str = include_str!("../../fixtures/revision_4_holds.sql");
 
+/// An adoption has kept the key `unique (order_id)` of `inbox`, which has the messages 1 to 3.
+const ACCEPTED_KEY: &str = include_str!("../../fixtures/revision_6_accepted_key.sql");
+
 /// Failed tests have marked the guards of `inbox` and `orders` four times, last at 12:57. The test
 /// of `orders` has passed since, and a pause was resumed at 12:58.
 const CONTROL_SCHEMA_2: &str = include_str!("../../fixtures/control_schema_2.sql");
@@ -177,6 +180,34 @@ async fn the_data_of_each_revision_opens_whole_while_consumers_insert() {
         }
         scenario.ok(&["adopt", "--undo", "--inbox=orders"]).await;
     }
+}
+
+#[tokio::test]
+async fn an_accepted_key_is_enforced_until_the_step_in_the_changelog_makes_it_a_plain_index() {
+    let scenario = restore(Scenario::empty().await, ACCEPTED_KEY).await;
+    scenario.app.execute(CREATE_WORK).await;
+    let traffic = Traffic::start(&scenario.app, usual_claim, 100).await;
+    assert_eq!(scenario.run().await.failures(), [""; 0]);
+    assert_eq!(scenario.deliver(1).await, Ok(0));
+    traffic.assert_processed_once(&scenario.app).await;
+
+    let repeat = "insert into inbox (message_id, order_id)
+        values (gen_random_uuid(), 1), (gen_random_uuid(), 1) on conflict do nothing";
+    scenario.live_days(2).await;
+    assert_eq!(attempt_and_roll_back(&scenario.app, repeat).await, Ok(1));
+    assert_eq!(scenario.problems().await, [""; 0]);
+
+    let changelog = include_str!("../../../../CHANGELOG.md");
+    let step = changelog
+        .split("```")
+        .find(|it| it.contains("inboxd_serial_"));
+    let step = step.unwrap().strip_prefix("sql").unwrap();
+    scenario.app.psql(step).await.unwrap();
+    scenario.live_days(2).await;
+    assert_eq!(attempt_and_roll_back(&scenario.app, repeat).await, Ok(2));
+    assert_eq!(scenario.problems().await, [""; 0]);
+    scenario.ok(&["adopt", "--undo", "--inbox=inbox"]).await;
+    assert_eq!(attempt(&scenario.app, repeat).await, Ok(1));
 }
 
 #[tokio::test]
