@@ -320,7 +320,7 @@ fn explain_undone(name: &QualifiedName, undone: &Undone) -> String {
     let mut text = format!(
         "{name} is an ordinary table. inboxd no longer removes its old rows, so start your \
          cleanup job again. If the database has no other inbox, stop `inboxd serve`. See \
-         docs/adopting.md for details.{saved_rows}"
+         docs/removing.md for details.{saved_rows}"
     );
     if let Some(change) = &undone.consumer_change {
         text += &format!("\n{change}");

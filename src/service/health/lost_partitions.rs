@@ -89,7 +89,7 @@ fn gone_partitions_problem(
         ))
         .remedy(format!(
             "Run {acknowledge} to accept the loss. If you still have the table or a backup, also \
-             follow \"Restoring lost messages\" in docs/operations.md. It inserts at most 1,000 \
+             follow \"Restoring lost messages\" in docs/backups.md. It inserts at most 1,000 \
              messages in each transaction, because each of them takes a lock."
         ));
     for partition in gone {

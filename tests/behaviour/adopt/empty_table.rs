@@ -106,7 +106,7 @@ async fn an_adoption_that_is_repeated_after_a_truncate_succeeds_and_shows_the_lo
 #[tokio::test]
 #[ignore = "slow"]
 async fn a_test_database_from_a_dump_detects_duplicates_400_days_later_without_inboxd() {
-    let page = include_str!("../../../docs/adopting.md");
+    let page = include_str!("../../../docs/testing.md");
     let (_, recipe) = page.split_once("```sh\npg_dump").unwrap();
     let recipe = format!("pg_dump{}", recipe.split_once("```").unwrap().0);
 

@@ -1,4 +1,4 @@
-//! The steps for removing an inbox, as `docs/operations.md` prints them.
+//! The steps for removing an inbox, as `docs/removing.md` prints them.
 
 use crate::support::{
     docs::scripts,
@@ -8,7 +8,7 @@ use crate::support::{
 
 /// The script that removes one inbox, and the one that removes inboxd's schemas.
 fn steps() -> [String; 2] {
-    let scripts = scripts("operations.md", "Removing an inbox");
+    let scripts = scripts("removing.md", "Removing an inbox");
     scripts.try_into().unwrap()
 }
 

@@ -26,9 +26,9 @@ async fn with_an_empty_url_a_script_calls_no_program_even_if_it_is_pasted() {
     );
     for (page, heading, block, empty) in [
         ("consumers.md", "Text ids", 0, "DATABASE_URL"),
-        ("operations.md", "Keeping expired days", 1, "DATABASE_URL"),
-        ("operations.md", "Removing an inbox", 0, "DATABASE_URL"),
-        ("operations.md", "Removing an inbox", 1, "DATABASE_URL"),
+        ("archiving.md", "Keeping expired days", 1, "DATABASE_URL"),
+        ("removing.md", "Removing an inbox", 0, "DATABASE_URL"),
+        ("removing.md", "Removing an inbox", 1, "DATABASE_URL"),
         ("replication.md", cleanup, 0, "SUBSCRIBER"),
         ("replication.md", switch, 0, "DATABASE_URL"),
         ("replication.md", switch, 0, "PUBLISHER"),
@@ -77,7 +77,7 @@ async fn the_removal_of_an_inbox_gives_up_on_a_busy_referenced_table_and_works_l
     let scenario = Scenario::inbox().await;
     scenario.app.execute(FOREIGN_KEY).await;
 
-    let recipe = &scripts("operations.md", "Removing an inbox")[0];
+    let recipe = &scripts("removing.md", "Removing an inbox")[0];
     assert_gives_up(&scenario, "table orders", recipe).await;
     let last_two_commands = &recipe[recipe.find("psql").unwrap()..recipe.rfind(')').unwrap()];
     succeeded(scenario.shell(last_two_commands, &[]).await);
@@ -91,7 +91,7 @@ async fn archiving_gives_up_on_a_busy_referenced_table_and_leaves_a_complete_dum
     scenario.app.execute(FOREIGN_KEY).await;
     scenario.live_days(3).await;
 
-    let archive = &scripts("operations.md", "Keeping expired days")[1];
+    let archive = &scripts("archiving.md", "Keeping expired days")[1];
     assert_gives_up(&scenario, "table orders", archive).await;
     let drop_by_hand = r#"pg_restore --file /dev/null *.dump
         psql -X "$DATABASE_URL" -c "drop table $(basename *.dump .dump)""#;

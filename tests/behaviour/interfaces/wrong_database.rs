@@ -160,7 +160,7 @@ async fn the_recipe_for_removing_an_inbox_stops_if_psql_and_inboxd_would_use_dif
         ("PGDATABASE", production.app.name()),
     ];
 
-    let recipe = &scripts("operations.md", "Removing an inbox")[0];
+    let recipe = &scripts("removing.md", "Removing an inbox")[0];
     for mistake in [
         "DATABASE_URL=",
         "unset DATABASE_URL",

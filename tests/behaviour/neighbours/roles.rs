@@ -33,7 +33,7 @@ async fn an_inbox_that_a_superuser_has_created_is_handed_to_another_role() {
     let heading = "Handing an inbox to another role";
     scenario.inboxd(&["run"]).run().await.fails(1, heading);
 
-    let steps = docs::section("operations.md", heading);
+    let steps = docs::section("connecting.md", heading);
     let alter_table = steps.split('`').find(|code| code.starts_with("alter"));
     scenario.admin.execute(alter_table.unwrap()).await;
     let alter_function = r"

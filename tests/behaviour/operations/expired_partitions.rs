@@ -42,7 +42,7 @@ async fn the_service_removes_a_partition_only_at_the_times_of_its_schedule() {
 
 #[tokio::test]
 async fn the_recipe_archives_and_drops_only_the_partitions_that_inboxd_has_let_go() {
-    let scripts = scripts("operations.md", "Keeping expired days");
+    let scripts = scripts("archiving.md", "Keeping expired days");
     let (keep, archive) = (&scripts[0], &scripts[1]);
 
     let scenario = Scenario::first_partition_due().await;
@@ -69,7 +69,7 @@ async fn the_recipe_archives_and_drops_only_the_partitions_that_inboxd_has_let_g
 
 #[tokio::test]
 async fn the_recipe_archives_only_the_tables_of_one_inbox_in_one_schema() {
-    let archive = &scripts("operations.md", "Keeping expired days")[1];
+    let archive = &scripts("archiving.md", "Keeping expired days")[1];
     let scenario = Scenario::empty().await;
     let schemas = "create schema public_reports; create schema inboxd_partitions;
         create schema inboxd_partitions_archive";

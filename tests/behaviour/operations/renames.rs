@@ -201,8 +201,8 @@ async fn after_the_loss_of_all_partitions_each_day_needs_its_own_acknowledgement
 #[tokio::test]
 #[ignore = "slow"]
 async fn the_script_in_the_docs_restores_more_messages_than_the_lock_table_holds() {
-    let page = include_str!("../../../docs/operations.md");
-    let (_, section) = page.split_once("### Restoring lost messages").unwrap();
+    let page = include_str!("../../../docs/backups.md");
+    let (_, section) = page.split_once("## Restoring lost messages").unwrap();
     let script = section
         .split("```")
         .nth(1)

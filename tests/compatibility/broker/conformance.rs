@@ -310,7 +310,7 @@ pub(super) async fn good_messages_flow_through_a_backlog_in_which_half_are_bad(
     // Twelve bad messages in a row are enough for a pause.
     let is_bad = |id| id % 24 < 12;
     // With so small a prefetch, concurrent batches could commit all its good messages before the
-    // bad ones have failed. See "If the consumer stays paused" in `docs/library.md`.
+    // bad ones have failed. See "If the consumer stays paused" in `docs/retries.md`.
     let configure = |_: &_, consumer: Consumer| consumer.with_concurrency(1);
     consume_backlog(broker, BACKLOG, is_bad, configure).await;
 }

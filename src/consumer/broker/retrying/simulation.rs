@@ -6,7 +6,7 @@
 //! 1. No message is dead-lettered sooner than its normal retries would dead-letter it.
 //! 2. A consumer that settles none of its messages is paused, and so reports that.
 //! 3. If good messages are left at the end, the consumer is paused, and each message that it could
-//!    try is bad. docs/library.md lists those states.
+//!    try is bad. docs/retries.md lists those states.
 
 use std::{collections::HashSet, time::Duration};
 

@@ -347,7 +347,7 @@ impl<'a> Store<'a> {
             Err(error) if error.is_permission_denied() && self.owner().is_none() => {
                 let hint = format!(
                     "Connect as the role {}, or as a member of it. To run the service as the \
-                     current role, see \"Handing an inbox to another role\" in docs/operations.md",
+                     current role, see \"Handing an inbox to another role\" in docs/connecting.md",
                     self.schema_owner
                 );
                 let cause = "this role may not read inboxd's own tables";

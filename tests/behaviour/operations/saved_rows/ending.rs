@@ -241,7 +241,7 @@ async fn partitions_that_are_shorter_than_a_day_share_saved_rows_that_go_with_th
 async fn the_documented_export_has_each_row_of_a_held_day_once() {
     let scenario = second_day(GUARDED).await;
     let heading = "Keeping a partition beyond the retention period";
-    let [hold, export] = scripts("operations.md", heading).try_into().unwrap();
+    let [hold, export] = scripts("archiving.md", heading).try_into().unwrap();
     let follow = async |script: &str| {
         let script = script
             .replace("2026-12-22", FIRST_DAY)
@@ -260,7 +260,7 @@ async fn the_documented_export_has_each_row_of_a_held_day_once() {
 
     // The first query finds the message that has moved, and none of another date.
     assert_eq!(scenario.deliver(4).await, Ok(1));
-    let section = section("operations.md", heading);
+    let section = section("archiving.md", heading);
     let query = section.split("```").find_map(|it| it.strip_prefix("sql\n"));
     let query = query.unwrap().replace("2026-12-22", FIRST_DAY);
     let query = query.replace("2026-12-23", "2027-03-02");

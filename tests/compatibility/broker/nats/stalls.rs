@@ -2,9 +2,9 @@
 
 use super::*;
 
-/// The user `narrow` has exactly the permissions that `docs/library.md` lists.
+/// The user `narrow` has exactly the permissions that `docs/nats.md` lists.
 fn users() -> String {
-    let section = crate::support::docs::section("library.md", "Permissions");
+    let section = crate::support::docs::section("nats.md", "Permissions");
     let mut subjects = vec![DEAD_LETTERS.to_owned()];
     for subject in section.split('`').filter(|text| text.starts_with("$JS.")) {
         let subject = subject.replace("<stream>", QUEUE);
