@@ -221,13 +221,13 @@ async fn the_recipe_changes_the_number_of_shards_and_keeps_messages_policy_and_h
 async fn the_steps_remove_a_distributed_inbox_although_it_has_no_triggers() {
     let cluster = Cluster::with_inbox().await;
     cluster.ok(&["policy", "--keep-while=false"]).await;
-    let steps = scripts("removing.md", "Removing an inbox");
-    let remove_inbox = steps[0].replace("public.inbox", "public.tenant_inbox");
+    let script = |heading| scripts("removing.md", heading).remove(0);
+    let remove_inbox = script("Removing an inbox").replace("public.inbox", "public.tenant_inbox");
     // The inbox has no guard, so the last command finds nothing.
     let output = cluster.shell(&remove_inbox, &[]).await;
     let errors = String::from_utf8_lossy(&output.stderr);
     assert!(errors.contains("is not an inbox"), "{output:?}");
     assert!(!cluster.exists("tenant_inbox").await);
 
-    succeeded(cluster.shell(&steps[1], &[]).await);
+    succeeded(cluster.shell(&script("Uninstalling inboxd"), &[]).await);
 }

@@ -112,7 +112,7 @@ const GUESSES: &[(&[&str], &str)] = &[
     ),
     (
         &["uninstall"],
-        "to uninstall inboxd, see \"Removing an inbox\" in docs/removing.md",
+        "to uninstall inboxd, see \"Uninstalling inboxd\" in docs/removing.md",
     ),
     (&["version"], "run `inboxd --version`"),
     (

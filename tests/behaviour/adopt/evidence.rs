@@ -29,8 +29,7 @@ const REFUSED: &str = "cannot be converted into an inbox, for the reasons";
 #[tokio::test]
 async fn the_line_for_ci_adopts_a_new_table_at_once_and_a_bad_migration_then_fails() {
     let docs = include_str!("../../../docs/testing.md");
-    let (_, section) = docs.split_once("## Test databases").unwrap();
-    let line = section
+    let line = docs
         .lines()
         .find(|line| line.starts_with("inboxd "))
         .unwrap();

@@ -59,12 +59,13 @@ async fn commands(database: &Database) -> String {
         let Some((description, usage)) = help.split_once("Usage: ") else {
             continue;
         };
-        let description = description.split_whitespace().collect::<Vec<_>>().join(" ");
+        let first_paragraph = description.split("\n\n").next().unwrap();
+        let summary = Vec::from_iter(first_paragraph.split_whitespace()).join(" ");
         let options = options(usage);
         let usage = usage.lines().next().unwrap().replace(" [OPTIONS]", "");
         rows += &format!(
             "| `{usage}` | {} | {options} |\n",
-            description.trim_end_matches('.')
+            summary.trim_end_matches('.')
         );
     }
     rows

@@ -8,8 +8,8 @@ use crate::support::{
 
 /// The script that removes one inbox, and the one that removes inboxd's schemas.
 fn steps() -> [String; 2] {
-    let scripts = scripts("removing.md", "Removing an inbox");
-    scripts.try_into().unwrap()
+    ["Removing an inbox", "Uninstalling inboxd"]
+        .map(|heading| scripts("removing.md", heading).remove(0))
 }
 
 #[tokio::test]

@@ -10,7 +10,7 @@ use crate::support::scenario::{Scenario, commit, message_id};
 /// The SQL blocks in one section of the page.
 pub(super) fn statements(heading: &str) -> Vec<&'static str> {
     let page = include_str!("../../../docs/consumers.md");
-    let section = page.split("\n### ").find(|text| text.starts_with(heading));
+    let section = page.split("## ").find(|text| text.starts_with(heading));
     let parts = section.expect(heading).split("```");
     parts.filter_map(|part| part.strip_prefix("sql")).collect()
 }

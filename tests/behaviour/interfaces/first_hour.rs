@@ -13,7 +13,7 @@ fn nowhere() -> Database {
 async fn a_guessed_command_line_is_answered_with_the_right_form() {
     for (line, form) in [
         ("undo", "`inboxd adopt --undo --inbox TABLE`"),
-        ("uninstall", "\"Removing an inbox\" in docs/removing.md"),
+        ("uninstall", "\"Uninstalling inboxd\" in docs/removing.md"),
         ("adopt events", "`inboxd adopt --inbox events`"),
         ("policy events", "`inboxd policy --inbox events`"),
         ("pause 2h", "`inboxd pause --for 2h`"),
