@@ -212,9 +212,16 @@ pub(super) fn check_owner(table: &Parent) -> Option<Finding> {
     if table.owner.is_available {
         return None;
     }
+    let remedy = if table.has_our_comments() {
+        "Run inboxd as that role, or as a member of it"
+    } else {
+        "Hand the table over to inboxd's role: see \"Handing a table to inboxd\" in \
+         docs/connecting.md. If the table must keep its owner, run inboxd as that role, or as a \
+         member of it"
+    };
     Some(Finding::refusal(
         format!("the table belongs to the role {}", table.owner.name),
-        "Run inboxd as that role, or as a member of it",
+        remedy,
     ))
 }
 

@@ -3,6 +3,7 @@
 use crate::support::{
     Database, database, docs, inboxd,
     scenario::{FIRST_DAY, FIRST_PARTITION, Scenario, attempt, attempt_on, insert, message_id},
+    succeeded,
 };
 
 const ROLES: &str = include_str!("../../../deploy/roles.sql");
@@ -628,6 +629,51 @@ async fn the_service_of_deploy_can_adopt_tables_of_others_and_creates_its_own_in
     let service = scenario.admin.as_role("inboxd");
     service.execute("create table mine ()").await;
     assert!(scenario.exists("public.mine").await);
+}
+
+#[tokio::test]
+async fn a_table_is_handed_to_inboxd_as_the_refusal_advises_and_back_before_the_role_is_dropped() {
+    let scenario = Scenario::empty().await;
+    scenario.admin.execute("alter role app createrole").await;
+    let administrator = &scenario.app;
+    administrator.psql(ROLES).await.unwrap();
+    let roles = "create role orders login; grant create on schema public to orders;
+        grant inboxd, orders to app";
+    administrator.execute(roles).await;
+    let orders = scenario.admin.as_role("orders");
+    let table = "create table inbox (message_id uuid primary key, topic text)";
+    orders.execute(table).await;
+    let adopt = async |flags: &[&str]| {
+        let arguments = [&["adopt", "--inbox=inbox", "--yes"], flags].concat();
+        scenario.inboxd_as("inboxd", &arguments).run().await
+    };
+
+    let heading = "Handing a table to inboxd";
+    let refusal = adopt(&[]).await;
+    let words = Vec::from_iter(refusal.stderr.split_whitespace());
+    assert!(words.join(" ").contains(heading), "{refusal:?}");
+    let section = docs::section("connecting.md", heading);
+    let hand_over = section.split("```").find_map(|it| it.strip_prefix("sql"));
+    administrator.psql(hand_over.unwrap()).await.unwrap();
+    adopt(&[]).await.success();
+    assert_eq!(attempt(&orders, &insert(1)).await, Ok(1));
+
+    adopt(&["--undo"]).await.success();
+    let heading = "Uninstalling inboxd";
+    let uninstall = &docs::scripts("removing.md", heading)[0];
+    succeeded(scenario.shell(uninstall, &[]).await);
+    let section = docs::section("removing.md", heading);
+    let hand_back = section.split('`').filter(|code| {
+        let commands = ["reassign owned by", "drop owned by", "drop role"];
+        commands.iter().any(|command| code.starts_with(command))
+    });
+    let hand_back = Vec::from_iter(hand_back).join("; ");
+    administrator.psql(&hand_back).await.unwrap();
+
+    let is_gone = "select to_regrole('inboxd') is null";
+    assert!(administrator.value::<bool>(is_gone).await);
+    assert_eq!(attempt(&orders, &insert(1)).await, Ok(0));
+    orders.execute("alter table inbox add note text").await;
 }
 
 #[tokio::test]
