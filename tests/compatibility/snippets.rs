@@ -149,6 +149,57 @@ fn every_link_between_the_files_resolves() {
     assert!(checked > 20, "{checked}");
 }
 
+/// The places in the docs that a source file names, each as a page and an anchor, which can be
+/// empty. The forms are `docs/page.md`, `docs/page.md#anchor` and `"Heading" in docs/page.md`.
+fn places_named_in(source: &str) -> Vec<(String, String)> {
+    // A string or a comment can continue in the next line.
+    let words = source
+        .split_whitespace()
+        .filter(|word| !["\\", "//", "///", "//!", "--", "#"].contains(word));
+    let text = Vec::from_iter(words).join(" ").replace("\\\"", "\"");
+    let is_in_name = |character: char| character.is_alphanumeric() || "-_".contains(character);
+
+    let mut places = Vec::new();
+    for (start, folder) in text.match_indices("docs/") {
+        let rest = &text[start + folder.len()..];
+        let name = rest.split(|it| !is_in_name(it)).next().unwrap();
+        let Some(after) = rest[name.len()..].strip_prefix(".md") else {
+            continue;
+        };
+        let section = if let Some(fragment) = after.strip_prefix('#') {
+            fragment.split(|it| !is_in_name(it)).next().unwrap().into()
+        } else if let Some(quoted) = text[..start].strip_suffix("\" in ") {
+            anchor(quoted.rsplit('"').next().unwrap())
+        } else {
+            String::new()
+        };
+        places.push((format!("docs/{name}.md"), section));
+    }
+    places
+}
+
+#[test]
+fn every_page_and_section_that_the_program_names_exists() {
+    let mut paths = Vec::from(["src", "sql", "deploy"].map(|name| Path::new(ROOT).join(name)));
+    let mut sections = 0;
+    while let Some(path) = paths.pop() {
+        if let Ok(entries) = path.read_dir() {
+            paths.extend(entries.map(|entry| entry.unwrap().path()));
+            continue;
+        }
+        let source = std::fs::read(&path).unwrap();
+        for (page, section) in places_named_in(&String::from_utf8_lossy(&source)) {
+            let link = format!("{}: {page}#{section}", path.display());
+            let markdown = std::fs::read_to_string(Path::new(ROOT).join(page)).expect(&link);
+            if !section.is_empty() {
+                assert!(anchors_and_links(&markdown).0.contains(&section), "{link}");
+                sections += 1;
+            }
+        }
+    }
+    assert!(sections >= 10, "{sections}");
+}
+
 /// The snippets of a page: the language and the text. Commands and statements between the words
 /// count too.
 fn snippets(markdown: &str) -> Vec<(String, String)> {

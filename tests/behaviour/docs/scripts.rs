@@ -1,10 +1,12 @@
-//! The scripts in the docs that drop or convert a table work, and harm no other database or table.
+//! The scripts in the docs that change or drop a table work, and harm no other database or table.
 
 use crate::support::{
     docs::scripts,
-    scenario::{Scenario, UUIDV7, attempt, commit},
+    scenario::{Scenario, UUIDV7, attempt, commit, insert},
     succeeded,
 };
+
+const CONCURRENT_INDEX: &str = "Building an index concurrently";
 
 #[tokio::test]
 async fn with_an_empty_url_a_script_calls_no_program_even_if_it_is_pasted() {
@@ -26,9 +28,10 @@ async fn with_an_empty_url_a_script_calls_no_program_even_if_it_is_pasted() {
     );
     for (page, heading, block, empty) in [
         ("consumers.md", "Text ids", 0, "DATABASE_URL"),
+        ("differences.md", CONCURRENT_INDEX, 0, "DATABASE_URL"),
         ("archiving.md", "Keeping expired days", 1, "DATABASE_URL"),
         ("removing.md", "Removing an inbox", 0, "DATABASE_URL"),
-        ("removing.md", "Removing an inbox", 1, "DATABASE_URL"),
+        ("removing.md", "Uninstalling inboxd", 0, "DATABASE_URL"),
         ("replication.md", cleanup, 0, "SUBSCRIBER"),
         ("replication.md", switch, 0, "DATABASE_URL"),
         ("replication.md", switch, 0, "PUBLISHER"),
@@ -128,5 +131,31 @@ async fn two_commands_create_an_inbox_that_deduplicates_text_ids() {
     assert_eq!(attempt(&scenario.app, insert).await, Ok(1));
     scenario.live_days(2).await;
     assert_eq!(attempt(&scenario.app, insert).await, Ok(0));
+    assert_eq!(scenario.problems().await, [""; 0]);
+}
+
+#[tokio::test]
+async fn an_index_is_built_while_inserts_continue_and_later_partitions_inherit_it() {
+    let scenario = Scenario::second_day().await;
+    let script = &scripts("differences.md", CONCURRENT_INDEX)[0];
+
+    // The build of today's index waits for this transaction. An ordinary build would make the
+    // next insert wait too.
+    let consumer = scenario.open_transaction(&insert(8)).await;
+    let (output, ()) = tokio::join!(scenario.shell(script, &[]), async {
+        let is_waiting = "select exists (select from pg_stat_activity
+            where query ^@ 'create index concurrently' and wait_event_type = 'Lock')";
+        scenario.app.wait_for(is_waiting).await;
+        assert_eq!(scenario.deliver(9).await, Ok(1));
+        commit(consumer).await;
+    });
+    succeeded(output);
+
+    scenario.live_days(1).await;
+    let has_one_index_each = "select bool_and(1 = (
+            select count(*) from pg_index
+            where indrelid = relid and indisvalid and pg_get_indexdef(indexrelid) ~ '[(]topic[)]'
+        )) from pg_partition_tree('inbox')";
+    assert!(scenario.app.value::<bool>(has_one_index_each).await);
     assert_eq!(scenario.problems().await, [""; 0]);
 }
