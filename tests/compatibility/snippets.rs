@@ -375,6 +375,7 @@ async fn every_command_and_snippet_works() {
         "installing.md",
         "replication.md",
         "uuidv7.md",
+        "webhooks.md",
     ];
     let is_run_here = |page: &&PathBuf| !run_elsewhere.iter().any(|name| page.ends_with(name));
     for page in pages(false).iter().filter(is_run_here) {

@@ -8,3 +8,4 @@ mod replacements;
 mod replay;
 mod scripts;
 mod structure;
+mod webhooks;
