@@ -1,6 +1,6 @@
 -- copy_indexes: copies indexes of an earlier partition to a new one. Each former key becomes a
--- plain index, which tables.sql and unique_keys.sql recognise by its name. That name is stored, and
--- so says `serial` for any kind of key.
+-- plain index, which tables.sql and unique_keys.sql recognise by its name. Existing inboxes have
+-- the prefix `inboxd_serial_`, so every kind of key gets it.
 do $body$
 declare
   copy record;

@@ -26,7 +26,7 @@ use crate::{
     service::{
         error::{Error, Result},
         format,
-        inbox::{Defect, Parent},
+        inbox::{Defect, Key, Parent},
         inspect::check_layout,
         postgres::{Session, Store, catalog, retries, run_lock, store},
     },
@@ -45,8 +45,9 @@ impl Adoption {
     /// An adoption continues only with evidence that it does no harm:
     ///
     /// 1. A table with rows needs a retention, given or inherited, so that no default deletes them.
-    /// 2. No function, and no statement that is in use, may break.
-    /// 3. The watch must see an insert, unless the table has never had a row or the operator has
+    /// 2. No sequence may be behind its ids. That can take a scan, so the steps do not repeat it.
+    /// 3. No function, and no statement that is in use, may break.
+    /// 4. The watch must see an insert, unless the table has never had a row or the operator has
     ///    switched the watch off. [`Self::apply`] checks that.
     pub(crate) async fn assess(&self, session: &mut Session) -> Result<AdoptionPlan> {
         let table = catalog::table(session, &self.request.name).await?;
@@ -55,6 +56,13 @@ impl Adoption {
             return Ok(plan);
         }
 
+        if let Some(key) = Key::new(&table, &plan.key) {
+            let findings = stored_rows::check_sequences(session, &table, &key).await?;
+            plan.report.add(findings);
+            if plan.report.readiness == Readiness::Refused {
+                return Ok(plan.refused());
+            }
+        }
         if self.request.settings.retention.is_none()
             && !plan.inherits_retention
             && let Some(finding) = stored_rows::check_retention(session, &table).await?

@@ -92,7 +92,6 @@ pub(super) async fn plan(
     // Only the owner is sure to be allowed to read the ids.
     if report.is_ready() {
         report.add(check_ids(session, &inbox).await?);
-        report.add(stored_rows::check_sequences(session, table, &inbox.key).await?);
         report.add(stored_rows::check_default_partition(session, table).await?);
     }
     if !report.is_ready() {

@@ -59,6 +59,16 @@ impl AdoptionPlan {
         }
     }
 
+    /// Keeps only the findings, after a late refusal.
+    pub(super) fn refused(mut self) -> Self {
+        self.report.notes.clear();
+        Self {
+            report: self.report,
+            bytes: self.bytes,
+            ..Self::default()
+        }
+    }
+
     /// The plan for a table whose findings leave no steps to plan.
     pub(super) fn without_steps(report: Report, source: &Source) -> Self {
         Self {

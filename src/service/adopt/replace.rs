@@ -71,7 +71,6 @@ pub(super) async fn plan(
         }
     }
     report.add(check_ids(session, &inbox).await?);
-    report.add(stored_rows::check_sequences(session, table, &inbox.key).await?);
     report.add(refusals::check_partition_names(&inbox, &source));
     if report.readiness == Readiness::Refused {
         return Ok(AdoptionPlan::without_steps(report, &source));

@@ -22,7 +22,7 @@ pub(crate) struct AdoptionRequest {
     pub(crate) are_subscribers_ready: bool,
     /// Whether to adopt although statements are in use that can fail afterwards.
     pub(crate) ignores_statements: bool,
-    /// Whether to keep further unique keys, although only the partitions can enforce them.
+    /// Whether the operator accepts that further unique keys are no longer enforced.
     pub(crate) accepts_differences: bool,
     /// How long to watch the consumers first. `None` for the default, and zero for not at all.
     pub(crate) watch: Option<Duration>,

@@ -81,7 +81,7 @@ pub(super) async fn check_sequences(
 
     let mut findings = Vec::new();
     for sequence in &table.indexed_sequences {
-        if sequence.is_readable || key.names().contains(&sequence.column) {
+        if sequence.is_readable || !key.has_other_key_on(table, &sequence.column) {
             continue;
         }
         findings.push(Finding::warning(

@@ -284,7 +284,7 @@ fn guard_notes(
         .collect();
     if !keys.is_empty() {
         notes.push(format!(
-            "Each partition has its own unique keys, so the table itself loses {}. A unique \
+            "The partitions enforce the message key, so the table itself loses {}. A unique \
              violation (SQLSTATE 23505) then reports the name of the partition's constraint. A \
              migration that refers to one of the original keys by name fails. To apply such a \
              migration, run {undo}, migrate, and adopt the table again.",

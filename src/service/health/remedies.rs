@@ -632,7 +632,8 @@ pub(super) fn sql_remedy(statements: impl IntoIterator<Item = Sql>) -> String {
 /// The two remedies for a sequence that is behind its ids. Only the operator knows which applies.
 pub(crate) fn advice_on_sequence(table: &QualifiedName, sequence: &LaggingSequence) -> String {
     let side_effect = if sequence.is_identity {
-        ", which also drops the sequence"
+        ". That also drops the sequence, so first give an application that calls it another one, \
+         which continues at the same value"
     } else {
         ""
     };

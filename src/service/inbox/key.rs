@@ -166,6 +166,17 @@ impl Key {
             .unwrap_or_default()
     }
 
+    /// Whether a column outside this key is in a further key of the table, or in a former one.
+    pub(crate) fn has_other_key_on(&self, table: &Parent, column: &Identifier) -> bool {
+        let partitions = table.partition_relations.iter();
+        let mut indexes = partitions
+            .flat_map(|partition| self.other_indexes(partition))
+            .chain(&table.unique_indexes);
+        !self.names().contains(column)
+            && indexes
+                .any(|index| index.columns.contains(column) && !self.is_within(&index.columns))
+    }
+
     /// The unique indexes on which two messages with different keys can conflict, the oldest first.
     /// Before them come the plain indexes that stand for former keys.
     pub(crate) fn other_indexes<'a>(

@@ -36,9 +36,9 @@ pub(crate) use self::{
     defect::{Defect, GuardDefect, LaggingSequence, Likeness, LostAccess, MissingAccess},
     doubled::Doubled,
     facts::{
-        Attachment, Citus, Column, DAY_COLUMN, Descendant, Function, Index, Inheritance,
-        LoginObstacle, OwnObjects, Owner, Parent, Publication, Relation, ReplicaIdentity,
-        RoleFacts, SessionSetting, TableObject, Trigger,
+        Attachment, Citus, Column, DAY_COLUMN, Descendant, FORMER_KEY_SUFFIX, Function, Index,
+        Inheritance, LoginObstacle, OwnObjects, Owner, Parent, Publication, Relation,
+        ReplicaIdentity, RoleFacts, SessionSetting, TableObject, Trigger,
     },
     filter::{Filter, FilterProgress, Segment},
     filter_planner::{FilterPlanner, NextFilter, PendingSegment},

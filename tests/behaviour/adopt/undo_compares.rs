@@ -187,7 +187,8 @@ async fn a_difference_that_can_be_known_is_refused_before_anything_changes_until
     scenario.ok(&[&ADOPT[..], &key].concat()).await;
     let_the_adopted_table_expire(&scenario).await;
     let migration = "create index by_day on inbox (inbox_day); create table inbox_pkey ();
-        drop index inbox_2027_03_08_n_idx; create index own on inbox_2027_03_08 (topic)";
+        drop index inboxd_serial_1_inbox_2027_03_08;
+        create index own on inbox_2027_03_08 (topic)";
     scenario.app.execute(migration).await;
     let before = scenario.admin.schema(&[]).await;
 

@@ -54,20 +54,7 @@ pub(super) async fn check_unique_keys(
         let examples: Vec<String> = scan_limit::fetch_json(session, &inbox.parent, query).await?;
 
         let columns = &key.columns;
-        let names = key.column_names.iter();
-        let mut of_key = names.filter_map(|name| inbox.parent.column(name));
-        let how = match of_key.find(|column| is_generated_id(column)) {
-            Some(id) => format!(
-                ", with `update {} set {} = default where CONDITION`",
-                inbox.name(),
-                id.name
-            ),
-            None => String::new(),
-        };
-        let remedy = format!(
-            "Give all but one of these rows another value{how}. If you delete a row instead, a \
-             redelivery of its message is processed again"
-        );
+        let remedy = advise_on_clash(inbox, &key);
         for rows in examples {
             findings.push(Finding::change(
                 format!(
@@ -79,6 +66,28 @@ pub(super) async fn check_unique_keys(
         }
     }
     Ok(findings)
+}
+
+fn advise_on_clash(inbox: &Inbox, key: &UniqueKey) -> String {
+    // An adopted table that was partitioned already can have the same message twice.
+    if inbox.key.is_within(&key.column_names) {
+        return "Delete all but one of these rows".into();
+    }
+
+    let names = key.column_names.iter();
+    let mut columns = names.filter_map(|name| inbox.parent.column(name));
+    let how = match columns.find(|column| is_generated_id(column)) {
+        Some(id) => format!(
+            ", with `update {} set {} = default where CONDITION`",
+            inbox.name(),
+            id.name
+        ),
+        None => String::new(),
+    };
+    format!(
+        "Give all but one of these rows another value{how}. If you delete a row instead, a \
+         redelivery of its message is processed again"
+    )
 }
 
 /// Finds the constraints that are `not valid`, and that would refuse a row when it moves.

@@ -6,18 +6,20 @@ use super::{
     expected::{Expected, former_key},
 };
 use crate::service::{
-    inbox::{Identifier, Key, QualifiedName, Relation},
+    inbox::{FORMER_KEY_SUFFIX, Identifier, Key, QualifiedName, Relation},
     postgres::{Sql, sql, sql_file},
 };
 
-/// A name has at most 63 bytes. This leaves room for a suffix such as `_key_1234`.
-const MAX_STEM_BYTES: usize = 54;
+/// A name has at most 63 bytes. This leaves room for a suffix such as `_serial_key1234`.
+const MAX_STEM_BYTES: usize = 48;
 
 /// The keys that an empty partition loses and gets.
 #[derive(Debug, Default)]
 pub(super) struct KeyChanges {
     dropped: Vec<Part>,
     created: Vec<Part>,
+    /// The definitions of the keys for which the partition has only a plain index.
+    former_definitions: Vec<String>,
 }
 
 impl KeyChanges {
@@ -37,7 +39,7 @@ impl KeyChanges {
         let mut own_former_keys = Vec::new();
         for index in &partition.former_keys {
             let plain = former_key(&expected.partition, index);
-            former_definitions.extend(plain.map(index_definition));
+            former_definitions.extend(plain.map(|it| index_definition(it).to_owned()));
             if index.origin.table == partition.name {
                 own_former_keys.extend(plain);
             }
@@ -46,7 +48,7 @@ impl KeyChanges {
         let created = expected.table.of_kind(Kind::Key).filter(|old| {
             expected.implied_keys.contains(&old.name)
                 || has_same_index(&expected.partition, old)
-                || former_definitions.contains(&index_definition(old))
+                || has_definition_in(&former_definitions, old)
         });
         let message_key_index = key.find_index(&partition.unique_indexes);
         let own_keys = expected.partition.of_kind(Kind::Key);
@@ -58,6 +60,7 @@ impl KeyChanges {
         let changes = Self {
             dropped: dropped.cloned().collect(),
             created: created.cloned().collect(),
+            former_definitions,
         };
         if comparable_definitions(&changes.dropped, &expected.partition)
             == comparable_definitions(&changes.created, &expected.table)
@@ -96,7 +99,12 @@ impl KeyChanges {
             .map(|own| drop_key_sql(partition, own))
             .collect();
         for (number, old) in (1..).zip(&self.created) {
-            let index = partition.sibling(temporary_name(partition, number));
+            let suffix = if has_definition_in(&self.former_definitions, old) {
+                FORMER_KEY_SUFFIX
+            } else {
+                "_key_"
+            };
+            let index = partition.sibling(temporary_name(partition, suffix, number));
             changes.extend(create_key_sql(partition, &index, old));
             // A tablespace that is gone or forbidden is skipped. The last step reports that as a
             // difference.
@@ -163,6 +171,10 @@ fn comparable_definitions<'a>(
     definitions
 }
 
+fn has_definition_in(definitions: &[String], key: &Part) -> bool {
+    definitions.iter().any(|it| it == index_definition(key))
+}
+
 /// The definition of a key's index, from `USING` on.
 fn index_definition(key: &Part) -> &str {
     let start = key.definition.find("USING ").unwrap_or_default();
@@ -213,10 +225,10 @@ fn create_key_sql(partition: &QualifiedName, index: &QualifiedName, key: &Part) 
 }
 
 /// The name of a key until the partition becomes the ordinary table.
-fn temporary_name(partition: &QualifiedName, number: u32) -> String {
+fn temporary_name(partition: &QualifiedName, suffix: &str, number: u32) -> String {
     // The date is at the end of the partition's name, so a long name loses its start.
     let start = partition
         .name
         .ceil_char_boundary(partition.name.len().saturating_sub(MAX_STEM_BYTES));
-    format!("{}_key_{number}", &partition.name[start..])
+    format!("{}{suffix}{number}", &partition.name[start..])
 }

@@ -9,7 +9,10 @@ mod trigger;
 pub(crate) use self::{
     parent::{Citus, Column, DAY_COLUMN, Function, OwnObjects, Owner, Parent},
     publication::Publication,
-    relation::{Attachment, Descendant, Grant, Index, Relation, ReplicaIdentity, TableObject},
+    relation::{
+        Attachment, Descendant, FORMER_KEY_SUFFIX, Grant, Index, Relation, ReplicaIdentity,
+        TableObject,
+    },
     role::{Inheritance, LoginObstacle, RoleFacts, SessionSetting},
     trigger::Trigger,
 };

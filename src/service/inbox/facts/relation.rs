@@ -144,7 +144,16 @@ pub(crate) struct Index {
     pub(crate) origin: TableObject,
 }
 
+/// With a number, this ends the name of a key that an undo has restored from a plain index.
+pub(crate) const FORMER_KEY_SUFFIX: &str = "_serial_key";
+
 impl Index {
+    /// Whether this key was a plain index until an undo began.
+    pub(crate) fn is_restored_key(&self) -> bool {
+        let number = self.name.name.rsplit_once(FORMER_KEY_SUFFIX);
+        number.is_some_and(|(_, number)| number.parse::<u32>().is_ok())
+    }
+
     /// Whether the index can enforce the key: valid, immediate, not partial, no expressions.
     pub(crate) fn is_plain(&self) -> bool {
         self.is_valid

@@ -14,8 +14,9 @@ use crate::service::{
 pub(crate) enum Search {
     /// For the health check, which is repeated before the sequence gets much further.
     Quick,
-    /// For a command, whose result must hold for days. It also checks a sequence that has never
-    /// been called, and a column that needs a scan, as in the key `(tenant, id)`.
+    /// For a command, whose result must hold for days. Where a repeated id would violate a key, it
+    /// looks much further, also from a sequence that has never been called, and even if that needs
+    /// a scan, as with the key `(tenant, id)`.
     Thorough { limit: Duration },
 }
 
@@ -27,9 +28,9 @@ pub(crate) async fn lagging_sequences(
     search: Search,
 ) -> Result<Vec<LaggingSequence>> {
     let role = Role::owner_or_login(&table.owner);
-    let (values, lock_timeout, limit): (i64, _, _) = match search {
-        Search::Quick => (1_000, Duration::from_millis(20), Duration::from_secs(2)),
-        Search::Thorough { limit } => (100_000_000, LOCK_TIMEOUT, limit),
+    let (lock_timeout, limit) = match search {
+        Search::Quick => (Duration::from_millis(20), Duration::from_secs(2)),
+        Search::Thorough { limit } => (LOCK_TIMEOUT, limit),
     };
 
     let mut found = Vec::new();
@@ -44,12 +45,17 @@ pub(crate) async fn lagging_sequences(
         if key.names().contains(&column.name) || table.is_distributed() {
             continue;
         }
-        let first_value = match search {
-            Search::Quick if sequence.needs_scan => continue,
-            Search::Thorough { .. } if sequence.is_readable => {
-                sql!("(select last_value from {name})", name = sequence.name)
-            }
-            _ => sql!("null"),
+        let is_thorough =
+            matches!(search, Search::Thorough { .. }) && key.has_other_key_on(table, &column.name);
+        if sequence.needs_scan && !is_thorough {
+            continue;
+        }
+
+        let values: i64 = if is_thorough { 100_000_000 } else { 1_000 };
+        let first_value = if is_thorough && sequence.is_readable {
+            sql!("(select last_value from {name})", name = sequence.name)
+        } else {
+            sql!("null")
         };
         let query = sql!(
             sql_file!("partitions/ids_ahead"),

@@ -116,8 +116,8 @@ fn create_table_sql(target: &Target, inbox: &Inbox) -> Vec<Sql> {
 ///
 /// A key becomes a plain index where it is copied from the adopted table, because a new message
 /// with a repeated value would be skipped like a duplicate. A value can be corrected afterwards,
-/// but a skipped message is gone. A daily partition passes its unique keys on, since its operator
-/// has accepted them as such, unless they are on a serial id.
+/// but a skipped message is gone. The same applies to a key that a cancelled undo has restored.
+/// An inbox that was adopted before 0.16 keeps copying its accepted keys, except serial ones.
 fn copy_indexes_sql(
     partition: &QualifiedName,
     newest: &Relation,
@@ -134,7 +134,8 @@ fn copy_indexes_sql(
         if !is_plain && index.origin.table == *inbox.name() {
             continue;
         }
-        if is_plain || is_original || inbox.parent.has_serial_in(index) {
+        let is_former = is_plain || is_original || index.is_restored_key();
+        if is_former || inbox.parent.has_serial_in(index) {
             former_keys.push(index.name.quoted());
         }
         indexes.push(index.name.quoted());

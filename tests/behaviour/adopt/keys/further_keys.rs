@@ -108,6 +108,27 @@ async fn after_a_week_the_undo_names_a_repeated_id_and_then_restores_the_origina
 }
 
 #[tokio::test]
+#[ignore = "slow"]
+async fn a_key_that_a_cancelled_undo_has_restored_is_plain_again_in_later_partitions() {
+    let scenario = Scenario::empty().await;
+    let table = "create table inbox (message_id uuid primary key, topic text, id int unique)";
+    scenario.app.execute(table).await;
+    let policy = ["--retention=2d", "--removal-delay=0s", "--ahead=1"];
+    let key = ["--key=message_id", "--accept-differences"];
+    scenario.ok(&[&ADOPT[..], &policy, &key].concat()).await;
+    scenario.live_days(4).await;
+    assert_eq!(scenario.deliver(1).await, Ok(1));
+    undo::interrupt_undo(&scenario).await;
+    scenario.ok(&[&UNDO[..], &["--cancel"]].concat()).await;
+
+    scenario.live_days(2).await;
+    let repeat = "insert into inbox (message_id, id)
+        values (gen_random_uuid(), 1), (gen_random_uuid(), 1) on conflict do nothing";
+    assert_eq!(attempt(&scenario.app, repeat).await, Ok(2));
+    assert_eq!(scenario.problems().await, [""; 0]);
+}
+
+#[tokio::test]
 async fn the_undo_asks_for_the_conflict_target_if_it_restores_a_further_key() {
     let scenario = Scenario::empty().await;
     let without_id = "create table inbox (event_id text primary key)";

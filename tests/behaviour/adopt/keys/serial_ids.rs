@@ -169,8 +169,11 @@ async fn a_sequence_that_the_owner_cannot_read_gets_a_warning_and_is_checked_as_
 #[tokio::test]
 async fn the_health_check_looks_only_at_the_next_values_of_a_used_and_indexed_sequence() {
     let scenario = Scenario::empty().await;
-    let table = "create table inbox (id serial unique, number serial, event serial primary key);
-        insert into inbox (id) values (0)";
+    // The adoption does not look further than that either, unless a column has a key.
+    let table = "create table inbox (id serial unique, number serial, event serial primary key,
+            position serial);
+        create index on inbox (position);
+        insert into inbox (id, position) values (0, 5000)";
     scenario.app.execute(table).await;
     scenario.ok(&[&ADOPT[..], &["--key=event"]].concat()).await;
     for (change, problem) in [
