@@ -1,6 +1,6 @@
 -- adoptable: the further facts for an adoption. src/service/adopt/facts.rs describes them.
 -- It reads the table `inbox`, or the one that is named with `set inboxd."table" = 'orders'`.
-with source as (
+with recursive source as (
   select * from pg_class where oid =
     regclassin(coalesce(nullif(current_setting('inboxd.table', true), ''), 'inbox')::cstring)
 ),
@@ -76,21 +76,57 @@ index as (
   ) as key
   order by indexrelid
 ),
--- The functions that the guard's statements call: in checks, indexes and insert triggers.
+-- What PostgreSQL evaluates when the guard or an undo plans a statement or writes a row. The
+-- defaults and the domains of ordinary columns are not among that, because the values are copied.
+evaluated (class, id, part) as (
+  select root.* from tree, lateral (
+    select 'pg_class'::regclass::oid, tree.oid, 0  -- the partition key
+    union all
+    select 'pg_constraint'::regclass, oid, 0 from pg_constraint where conrelid = tree.oid
+    union all
+    select 'pg_class'::regclass, indexrelid, 0 from pg_index where indrelid = tree.oid
+    union all
+    select 'pg_statistic_ext'::regclass, oid, 0 from pg_statistic_ext where stxrelid = tree.oid
+    union all
+    select 'pg_trigger'::regclass, oid, 0 from pg_trigger
+    where tgrelid = (select oid from source) and tgtype & 5 = 4  -- statement, insert
+    union all
+    -- A generated column has its type, and in PostgreSQL 14 also the functions of its expression.
+    select generated.* from pg_attrdef
+    join pg_attribute on attrelid = adrelid and attnum = adnum and attgenerated <> '',
+    lateral (
+      values ('pg_attrdef'::regclass, pg_attrdef.oid, 0), ('pg_class'::regclass, adrelid, adnum)
+    ) as generated
+    where adrelid = tree.oid
+  ) as root
+  union
+  select used.* from evaluated
+  left join pg_proc as caller on class = 'pg_proc'::regclass and caller.oid = id,
+  lateral (
+    select refclassid, refobjid, 0 from pg_depend
+    where (classid, objid, objsubid) = (class, id, part)
+      and refclassid in ('pg_proc'::regclass, 'pg_operator'::regclass, 'pg_type'::regclass)
+    union all
+    select 'pg_constraint'::regclass, oid, 0 from pg_constraint
+    where class = 'pg_type'::regclass and contypid = id
+    union all
+    -- PostgreSQL does not record the calls in a function's text.
+    select 'pg_proc'::regclass, pg_proc.oid, 0
+    from regexp_matches(caller.prosrc, '(\w+)"?\."?(\w+)"?\s*\(', 'g') as call
+    join pg_namespace on nspname in (call[1]::name, lower(call[1])::name)
+    join pg_proc
+      on pronamespace = pg_namespace.oid and proname in (call[2]::name, lower(call[2])::name)
+  ) as used
+  -- A function's own search_path also applies to all that it calls.
+  where coalesce(caller.proconfig::text, '') !~ 'search_path'
+),
 -- Materialized, because the planner would otherwise search the text of every function.
 called as materialized (
-  select * from pg_proc where oid = any (array(
-    select refobjid from source, pg_depend
-    where refclassid = 'pg_proc'::regclass and objid in (
-      select oid from pg_constraint where conrelid = source.oid
-      union all
-      select indexrelid from pg_index where indrelid = source.oid
-      union all
-      select oid from pg_trigger where tgrelid = source.oid and tgtype & 5 = 4  -- statement, insert
-    )
-  ))
+  select * from pg_proc
+  where oid = any (array(select id from evaluated where class = 'pg_proc'::regclass))
+    and oid >= 16384
 ),
--- The names without a schema in those of them that have no search_path of their own.
+-- The names without a schema in those functions that have no search_path of their own.
 bare_name (function, name) as materialized (
   select distinct oid, lower(word[1])::name
   from called, regexp_matches(prosrc, '(?<![.\w''])(?<!\.")\w+(?![.\w])', 'g') as word
@@ -130,6 +166,7 @@ dependent (kind, name) as (
   from bare_name
   where exists (select from pg_class where relname = name and oid >= 16384)
     or (select min(oid) from pg_proc where proname = name) >= 16384
+    or (select min(oid) from pg_type where typname = name) >= 16384
   union
   -- A label on the table, a partition, a column, the row type or an identity column's sequence.
   select 'security_label',

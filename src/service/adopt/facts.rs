@@ -28,7 +28,7 @@ pub(super) struct Source {
     /// The table itself, or the partitions that hold its rows.
     pub(super) leaves: Vec<Leaf>,
     pub(super) dependents: Vec<Dependent>,
-    /// The `search_path` to suggest for the functions of its checks, indexes and triggers.
+    /// The `search_path` to suggest for the functions that run when a row is moved.
     pub(super) schemas_for_functions: Vec<Identifier>,
     /// The indexes that are not unique, which the inbox gets too.
     pub(super) plain_indexes: Vec<QualifiedName>,

@@ -7,6 +7,7 @@ mod evidence;
 mod forecast;
 mod keys;
 mod migrations;
+mod search_path;
 mod subscriptions;
 mod under_load;
 pub(crate) mod undo;
