@@ -36,8 +36,10 @@ begin
   end if;
 
   -- `nextval` would change the consumer's lastval(). Without it, concurrent counts can be lost.
-  counter := case when tg_op operator(pg_catalog.=) 'INSERT'
-    then {inserts}::pg_catalog.regclass else {others}::pg_catalog.regclass
+  counter := case
+    when tg_op operator(pg_catalog.=) 'INSERT' then {inserts}::pg_catalog.regclass
+    when tg_op operator(pg_catalog.=) 'UPDATE' then {updates}::pg_catalog.regclass
+    else {others}::pg_catalog.regclass
   end;
   perform pg_catalog.setval(
     counter, coalesce(pg_catalog.pg_sequence_last_value(counter), 0) operator(pg_catalog.+) 1

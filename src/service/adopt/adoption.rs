@@ -111,10 +111,11 @@ impl Adoption {
     pub(crate) async fn apply(
         &mut self,
         session: &mut Session,
+        first_plan: &AdoptionPlan,
         progress: impl Fn(&str),
         on_converted: impl FnOnce(&AdoptionPlan),
     ) -> Result<()> {
-        let traffic = self.observe(session, &progress).await?;
+        let traffic = self.observe(session, first_plan, &progress).await?;
         let table = catalog::table(session, &self.request.name).await?;
         self.began_at = self.must_replace(&table).then(clock::now);
         if let Some(plan) = self.apply_steps(session, &table, &progress).await? {
@@ -153,6 +154,7 @@ impl Adoption {
     pub(crate) async fn observe(
         &self,
         session: &mut Session,
+        plan: &AdoptionPlan,
         progress: &impl Fn(&str),
     ) -> Result<Option<Traffic>> {
         lock_adoptions(session).await?;
@@ -169,7 +171,10 @@ impl Adoption {
 
         let key = choose_key(table, &source, &self.request.key, &self.request.invocation).ok();
         let search = self.statement_search(table);
-        let watch = self.watch_on(table);
+        let watch = Watch {
+            cost_of_updates: plan.cost_of_updates.as_deref(),
+            ..self.watch_on(table)
+        };
         let traffic = watch
             .observe(session, &source, key.as_ref(), &search, length, progress)
             .await?;
@@ -339,6 +344,7 @@ impl Adoption {
         Watch {
             table,
             lock_timeout: self.request.lock_timeout,
+            cost_of_updates: None,
         }
     }
 

@@ -8,6 +8,9 @@ use crate::service::{
     postgres::{Session, Sql, sql, sql_file},
 };
 
+/// With more inserts than this for each update, the updates are occasional corrections.
+const MAX_INSERTS_PER_UPDATE: i64 = 100;
+
 #[derive(Debug, Deserialize)]
 pub(super) struct Source {
     pub(super) is_partitioned: bool,
@@ -119,6 +122,12 @@ impl Source {
         session
             .describe(sql_file!("catalog/adoptable"), table)
             .await
+    }
+
+    /// Whether the statistics show that updates are a part of the table's work. PostgreSQL counts a
+    /// move by the guard or by an undo as a delete and an insert, so those are not among them.
+    pub(super) fn is_updated(&self) -> bool {
+        self.updated_rows > 0 && self.inserted_rows <= self.updated_rows * MAX_INSERTS_PER_UPDATE
     }
 
     /// Returns the function that is the default of `inbox_day`. `None` unless an interrupted

@@ -97,6 +97,7 @@ pub(super) async fn plan(
     if !report.is_ready() {
         return Ok(AdoptionPlan::without_steps(report, &source));
     }
+    report.add(warnings::check_updates(&inbox, &source));
     report.add(warnings::check_unlogged(&source));
     report.add(warnings::check_lock_table(&inbox, &source, &server));
 

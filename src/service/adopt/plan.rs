@@ -34,6 +34,9 @@ pub(crate) struct AdoptionPlan {
     pub(crate) watch: Option<String>,
     #[serde(skip)]
     pub(crate) is_watched: bool,
+    /// What the watch says if it sees an update. `None` if the report says it already.
+    #[serde(skip)]
+    pub(super) cost_of_updates: Option<String>,
     /// Whether the table inherits a retention period, so that the operator need not give one.
     #[serde(skip)]
     pub(crate) inherits_retention: bool,

@@ -112,6 +112,7 @@ pub(super) async fn plan(
         inherits_retention: predecessor.is_some_and(Predecessor::has_retention),
         watch: None,
         is_watched: false,
+        cost_of_updates: (!source.is_updated()).then(|| warnings::cost_of_updates(&inbox)),
         forecast: Forecast::new(&adopted, &timetable, source.bytes, &usage, server.now),
         worth: worth::assess(&inbox, &source, &usage),
         steps,

@@ -19,6 +19,7 @@ pub(crate) struct Traffic {
     pub(super) inserts: i64,
     /// The number of updates and deletes.
     others: i64,
+    pub(super) has_updates: bool,
     /// The value of `elapsed` when the last insert was seen.
     last_insert: Duration,
     /// The longest time that passed before an insert, since the previous one or since the start.

@@ -20,7 +20,7 @@ use crate::service::{
 /// A message is updated a few times while it is processed. A checkpoint is updated far more often.
 const MANY_UPDATES_PER_ROW: i64 = 10;
 
-/// Fewer updates than this show nothing about how the table is used.
+/// Fewer updates than this do not show that the rows are checkpoints.
 const MIN_UPDATES: i64 = 100;
 
 /// The warnings about the table's key, storage and partitions.
@@ -128,24 +128,71 @@ pub(super) fn check_lock_table(
 /// The warnings about the applications and publications that use the table.
 pub(super) fn check_usage(inbox: &Inbox, source: &Source) -> Vec<Finding> {
     let mut found = Vec::new();
-    found.extend(check_updates(source));
+    found.extend(check_updates(inbox, source));
+    found.extend(check_checkpoints(source));
     found.extend(check_rails(inbox, source));
     found.extend(check_jdbc(inbox, source));
     found.extend(check_publications(inbox, source));
     found
 }
 
+/// Warns of a table whose statistics show updates. They count rows, so they cannot tell a worker
+/// from a backfill.
+pub(super) fn check_updates(inbox: &Inbox, source: &Source) -> Option<Finding> {
+    source.is_updated().then(|| {
+        Finding::warning(
+            format!("the table's rows are updated: {}", update_counts(source)),
+            format!(
+                "{}. If those updates will not recur, as after a backfill, ignore this warning",
+                cost_of_updates(inbox)
+            ),
+        )
+    })
+}
+
+/// What an inbox changes for a worker that looks for rows and updates them, and the remedy.
+pub(super) fn cost_of_updates(inbox: &Inbox) -> String {
+    let partitions = match inbox.policy().partition_count() {
+        Some(count) => format!("all {count} partitions"),
+        None => "all partitions".into(),
+    };
+    let mut text = match inbox.partition_by {
+        PartitionBy::InboxDay => format!(
+            "On an inbox, each update and each poll for work searches {partitions}, which can \
+             more than halve the throughput. An update fails with SQLSTATE 40001 if a redelivery \
+             moves its row at the same time, so workers must retry it. "
+        ),
+        // Rows never move here, and an id names its partition.
+        PartitionBy::MessageId => format!(
+            "On an inbox, each poll for work searches {partitions}, and so does each update that \
+             does not name the message id. "
+        ),
+    };
+    if inbox.policy().keep_while.is_none() {
+        text += "Unfinished rows expire with their partition, even if they were updated recently, \
+                 unless you protect them with --keep-while. ";
+    }
+    text + "Consider keeping unfinished work in a table of its own (see docs/webhooks.md)"
+}
+
+fn update_counts(source: &Source) -> String {
+    format!(
+        "{} for {}",
+        format::count(format::round_number(source.updated_rows), "update"),
+        format::count(format::round_number(source.inserted_rows), "insert"),
+    )
+}
+
 /// Warns of a table whose rows are updated so often that they are probably not messages.
-fn check_updates(source: &Source) -> Option<Finding> {
+fn check_checkpoints(source: &Source) -> Option<Finding> {
     let max_usual_updates = MIN_UPDATES.max(source.inserted_rows * MANY_UPDATES_PER_ROW);
     if source.updated_rows <= max_usual_updates {
         return None;
     }
     Some(Finding::warning(
         format!(
-            "the table's rows are updated unusually often: {} for {}",
-            format::count(format::round_number(source.updated_rows), "update"),
-            format::count(format::round_number(source.inserted_rows), "insert"),
+            "the table's rows are updated unusually often: {}",
+            update_counts(source)
         ),
         "Do not adopt a table that stores checkpoints or offsets. A row expires with the \
          partition into which it was inserted, even if the row is still being updated",
@@ -240,15 +287,6 @@ pub(super) fn notes(
     lock_timeout: Duration,
 ) -> Vec<String> {
     let mut notes = Vec::new();
-    if source.updated_rows > 0 && inbox.policy().keep_while.is_none() {
-        notes.push(
-            "A row expires with its partition, even if the row was updated recently. If the table \
-             holds unfinished work, protect those rows from removal with --keep-while (see \
-             docs/adopting.md#unfinished-work)."
-                .into(),
-        );
-    }
-
     if inbox.partition_by == PartitionBy::InboxDay {
         notes.extend(guard_notes(inbox, source, server, undo));
     }

@@ -54,12 +54,15 @@ const REMOVAL_ATTEMPTS: u32 = 5;
 pub(super) struct Watch<'a> {
     pub(super) table: &'a Parent,
     pub(super) lock_timeout: Duration,
+    /// The remedy of the warning about updates. Without it, the watch gives no such warning.
+    pub(super) cost_of_updates: Option<&'a str>,
 }
 
 /// The values of the watch's sequences.
 #[derive(Deserialize)]
 struct Reading {
     inserts: i64,
+    updates: i64,
     others: i64,
     /// A transaction that has inserted a row. Only the watch after the conversion notes one.
     inserter: Option<i64>,
@@ -94,7 +97,14 @@ impl Watch<'_> {
         // The result of the watch is reported even if the trigger cannot be removed.
         let removal = self.uninstall(session).await;
 
-        let report = check_traffic(&traffic, source, search, length);
+        let mut report = check_traffic(&traffic, source, search, length);
+        if traffic.has_updates {
+            let cause = "the table's rows are updated, as seen during the observation period";
+            report.add(
+                self.cost_of_updates
+                    .map(|cost| Finding::warning(cause, cost)),
+            );
+        }
         let warnings = report.findings_text();
         report.require_ready(format!("{} was not adopted.", self.table.name))?;
         removal?;
@@ -155,7 +165,8 @@ impl Watch<'_> {
             // If this process was suspended, the time after the lease has not been observed.
             let elapsed = traffic.elapsed + renewed_at.elapsed().min(lease);
             renewed_at = Instant::now();
-            traffic.record(elapsed, reading.inserts, reading.others);
+            traffic.record(elapsed, reading.inserts, reading.updates + reading.others);
+            traffic.has_updates = reading.updates > 0;
             for (kind, role) in reading.roles {
                 if let Some(role) = role
                     && search.breaks(kind)
@@ -206,10 +217,12 @@ impl Watch<'_> {
         }
 
         let query = sql!(
-            "select coalesce({inserts}, 0) as inserts, coalesce({others}, 0) as others,
-               {inserter} as inserter, json_build_object({roles}) as roles
+            "select coalesce({inserts}, 0) as inserts, coalesce({updates}, 0) as updates,
+               coalesce({others}, 0) as others, {inserter} as inserter,
+               json_build_object({roles}) as roles
              from {renew}",
             inserts = objects.last_value_sql("inserts"),
+            updates = objects.last_value_sql("updates"),
             others = objects.last_value_sql("others"),
             inserter = objects.last_value_sql("inserter"),
             roles,
@@ -284,6 +297,7 @@ pub(super) async fn remove_all(session: &mut Session, lock_timeout: Duration) ->
         let watch = Watch {
             table: &table,
             lock_timeout,
+            cost_of_updates: None,
         };
         watch.uninstall(session).await?;
     }

@@ -19,7 +19,7 @@ pub(super) const NAME: &str = "inboxd_watch";
 pub(super) const LEASE_SECONDS: u32 = 3;
 
 /// The sequences besides those of the breaking kinds.
-const OTHER_SEQUENCES: [&str; 4] = ["deadline", "inserts", "others", "inserter"];
+const OTHER_SEQUENCES: [&str; 5] = ["deadline", "inserts", "updates", "others", "inserter"];
 
 /// Precedes [`SUSPECT`] to pass over string literals, such as a payload with a `*`. After a comment
 /// or another kind of quotes it accepts any text, because an apostrophe may then be no quote.
@@ -129,6 +129,7 @@ execute function {function}()",
             function = self.table.sibling(NAME),
             is_off = self.is_off_sql(),
             inserts = self.name("inserts").quoted(),
+            updates = self.name("updates").quoted(),
             others = self.name("others").quoted(),
             is_harmless = sql!(
                 "pg_catalog.texticregexne(pg_catalog.current_query(), {pattern})",

@@ -18,6 +18,9 @@ const MANY_ROWS: i64 = 10_000_000;
 /// 24 bytes, and `usage.sql` counts the table as at least a twelfth of a day.
 const MIN_BYTES_PER_DAILY_ROW: i64 = 2;
 
+const UPDATES_CAVEAT: &str = "However, this table's rows are updated. Updates and polls are \
+    slower on an inbox, and can cost more than it saves.";
+
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, strum::Display)]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum Recommendation {
@@ -49,7 +52,26 @@ pub(crate) enum Recommendation {
 pub(crate) struct Worth {
     #[serde(rename = "answer")]
     pub(crate) recommendation: Recommendation,
+    /// A cost that can outweigh the gain.
+    caveat: Option<&'static str>,
     pub(crate) reasons: Vec<String>,
+}
+
+impl Worth {
+    fn new(recommendation: Recommendation, reasons: Vec<String>) -> Self {
+        Self {
+            recommendation,
+            caveat: None,
+            reasons,
+        }
+    }
+
+    pub(crate) fn headline(&self) -> String {
+        match self.caveat {
+            Some(caveat) => format!("{} {caveat}", self.recommendation),
+            None => self.recommendation.to_string(),
+        }
+    }
 }
 
 /// Assesses whether the table needs inboxd. Returns `None` unless it is an ordinary table.
@@ -58,7 +80,13 @@ pub(super) fn assess(inbox: &Inbox, source: &Source, usage: &Usage) -> Option<Wo
         return None;
     }
     let volume = usage.volume(&inbox.key.names(), inbox.policy().retention?);
-    Some(recommend(usage, volume, inbox.partition_by))
+    let mut worth = recommend(usage, volume, inbox.partition_by);
+    let suggests_gain = !matches!(
+        worth.recommendation,
+        Recommendation::No | Recommendation::Unknown
+    );
+    worth.caveat = (suggests_gain && source.is_updated()).then_some(UPDATES_CAVEAT);
+    Some(worth)
 }
 
 /// An adoption is worth it with many rows a day, or with many rows within the retention. Older
@@ -76,10 +104,7 @@ fn recommend(usage: &Usage, volume: Volume, partition_by: PartitionBy) -> Worth 
     let is_large =
         |per_day| per_day >= MANY_ROWS_PER_DAY || per_day * volume.retention_days >= MANY_ROWS;
     if !usage.is_analyzed && is_large(usage.table_bytes / MIN_BYTES_PER_DAILY_ROW) {
-        Worth {
-            recommendation: Recommendation::Unknown,
-            reasons: Vec::new(),
-        }
+        Worth::new(Recommendation::Unknown, Vec::new())
     } else if is_large(volume.per_day) {
         let mut reasons = vec![size];
         let mut recommendation = Recommendation::Yes;
@@ -90,23 +115,14 @@ fn recommend(usage: &Usage, volume: Volume, partition_by: PartitionBy) -> Worth 
             reasons.extend(memory.reasons);
         }
         reasons.push("See docs/performance.md for what an inbox saves and what it costs.".into());
-        Worth {
-            recommendation,
-            reasons,
-        }
+        Worth::new(recommendation, reasons)
     } else if usage.rate.is_none() && is_large(usage.rows) {
         // A cleanup job may keep the rows of only one day.
-        Worth {
-            recommendation: Recommendation::UnknownRate,
-            reasons: Vec::new(),
-        }
+        Worth::new(Recommendation::UnknownRate, Vec::new())
     } else {
         let advice = "An ordinary table with a nightly DELETE is simpler, and its inserts are \
                       faster. See docs/alternatives.md.";
-        Worth {
-            recommendation: Recommendation::No,
-            reasons: vec![size, advice.into()],
-        }
+        Worth::new(Recommendation::No, vec![size, advice.into()])
     }
 }
 
@@ -127,10 +143,7 @@ fn weigh_memory(volume: Volume, shared_buffers_bytes: i64) -> Worth {
              table."
                 .into(),
         );
-        return Worth {
-            recommendation: Recommendation::YesWithMoreMemory,
-            reasons,
-        };
+        return Worth::new(Recommendation::YesWithMoreMemory, reasons);
     }
 
     if volume.ordinary_index_bytes() <= shared_buffers_bytes {
@@ -141,10 +154,7 @@ fn weigh_memory(volume: Volume, shared_buffers_bytes: i64) -> Worth {
             format::bytes(volume.ordinary_index_bytes()),
         ));
     }
-    Worth {
-        recommendation: Recommendation::Yes,
-        reasons,
-    }
+    Worth::new(Recommendation::Yes, reasons)
 }
 
 #[cfg(test)]

@@ -76,7 +76,9 @@ pub(super) async fn ask_and_adopt(
                 confirm("Observe the consumers, to find any further statements?".into()).await?;
             }
             let mut session = context.database.connect().await?;
-            adoption.observe(&mut session, &print_progress).await?;
+            adoption
+                .observe(&mut session, &plan, &print_progress)
+                .await?;
             bail!(
                 "{} was not adopted, for the reasons above",
                 adoption.request.name
@@ -111,7 +113,7 @@ pub(super) async fn ask_and_adopt(
             print_note(changes_text(last_plan));
         }
     };
-    let work = adoption.apply(&mut session, print_progress, explain);
+    let work = adoption.apply(&mut session, &plan, print_progress, explain);
     with_step_progress(context, pid, work).await?;
     Ok((adoption, plan))
 }
@@ -266,7 +268,7 @@ fn consumer_change_text(plan: &AdoptionPlan) -> String {
 fn explain_adoption(adoption: &Adoption, plan: &AdoptionPlan, options: &Adopt) -> String {
     let mut text = consumer_change_text(plan);
     if let Some(worth) = &plan.worth {
-        text += &format!("Recommendation: {}\n\n", worth.recommendation);
+        text += &format!("Recommendation: {}\n\n", worth.headline());
     }
     text += &summarize(adoption, plan);
     text += &plan.report.notes_text();

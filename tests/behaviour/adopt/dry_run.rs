@@ -283,19 +283,11 @@ async fn a_note_appears_only_if_it_applies() {
             .stdout
     };
     let before = dry_run().await;
-    let usage = "update inbox set done_at = now();
-        create table ar_internal_metadata (); create table topics (name text unique);
+    let usage = "create table ar_internal_metadata (); create table topics (name text unique);
         alter table inbox add x text references topics (name)";
     scenario.app.psql(usage).await.unwrap();
-    scenario
-        .wait_for("select from pg_stat_user_tables where n_tup_upd > 0")
-        .await;
     let after = dry_run().await;
-    for text in [
-        "even if the row was updated recently",
-        "Rails",
-        "locks public.topics",
-    ] {
+    for text in ["Rails", "locks public.topics"] {
         assert!(
             after.contains(text) && !before.contains(text),
             "{text}: {after}"
@@ -324,7 +316,10 @@ async fn a_warning_needs_a_reason_in_the_table_or_its_statistics() {
     scenario
         .wait_for("select from pg_stat_user_tables where n_tup_upd = 200")
         .await;
-    assert_eq!(warnings(&scenario, &["--key=event"]).await, [""; 0]);
+    assert_eq!(
+        warnings(&scenario, &["--key=event"]).await,
+        ["the table's rows are updated: 200 updates for 100 inserts"]
+    );
 
     let checkpoints = "alter table inbox add order_id int unique, set unlogged;
         do $$ begin for n in 1..10 loop update inbox set attempts = n; end loop; end $$";
@@ -336,6 +331,7 @@ async fn a_warning_needs_a_reason_in_the_table_or_its_statistics() {
         warnings(&scenario, &["--key=event", "--accept-differences"]).await,
         [
             "the unique key inbox_order_id_key will no longer be enforced",
+            "the table's rows are updated: 1200 updates for 100 inserts",
             "the table's rows are updated unusually often: 1200 updates for 100 inserts",
             "a crash or a failover empties the unlogged table public.inbox",
         ]

@@ -15,6 +15,7 @@ mod undo_compares;
 mod undo_keeps_rows;
 mod undo_twin;
 mod undo_under_load;
+mod updates;
 mod waits;
 mod watch;
 mod writes;
