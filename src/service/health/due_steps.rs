@@ -474,10 +474,7 @@ impl<'a> DueSteps<'a> {
                 "Let the blocking transaction end. If it has been left open, commit it or roll it \
                  back."
             }
-            ErrorKind::UnfinishedWork => {
-                "Finish the work for the rows that match the keep_while condition, or delete those \
-                 rows."
-            }
+            ErrorKind::UnfinishedWork => &self.cure_for_unfinished_work(),
             _ => &self.cure_for_other_error(error),
         };
         let run = self.inboxd.with("run");
@@ -487,6 +484,19 @@ impl<'a> DueSteps<'a> {
                 cron job to another time.";
         }
         remedy
+    }
+
+    /// Applies if `keep_while` is the only obstacle, and so keeps each partition that has an error.
+    fn cure_for_unfinished_work(&self) -> String {
+        let cure = "Finish the work for the rows that match the keep_while condition, or delete \
+                    those rows.";
+        let first_kept = self.failures_of_due_steps(Phase::Remove).next();
+        let (Some(record), Some(condition)) = (first_kept, &self.inbox.policy().keep_while) else {
+            return cure.into();
+        };
+        let partition = record.step.table();
+        let query = remedy_sql::select_kept_rows(partition, condition);
+        format!("{cure} To find them in {partition}, run `{query}`.")
     }
 
     /// A removal evaluates `keep_while`, which can raise almost any error.
@@ -652,15 +662,16 @@ impl<'a> DueSteps<'a> {
 
     /// Returns the errors of the steps that failed in the last run and still need to be done.
     fn errors_of_due_steps(&self, phase: Phase) -> Vec<&'a Error> {
-        let is_still_due = |record: &&StepRecord| {
-            self.due_steps(phase)
-                .any(|step| step.belongs_with(&record.step))
-        };
-        self.steps_of_last_run()
-            .iter()
-            .filter(is_still_due)
+        self.failures_of_due_steps(phase)
             .filter_map(StepRecord::error)
             .collect()
+    }
+
+    fn failures_of_due_steps(&self, phase: Phase) -> impl Iterator<Item = &'a StepRecord> {
+        self.steps_of_last_run().iter().filter(move |record| {
+            let mut due = self.due_steps(phase);
+            record.error().is_some() && due.any(|step| step.belongs_with(&record.step))
+        })
     }
 
     /// Returns the retry of this inbox's first step in backoff, whatever its phase. Another step

@@ -22,6 +22,15 @@ pub(crate) fn set_logged(partition: &QualifiedName) -> Sql {
     sql!("alter table {partition} set logged", partition)
 }
 
+/// Finds the rows of a partition that match the condition `keep_while`.
+pub(crate) fn select_kept_rows(partition: &QualifiedName, condition: &str) -> Sql {
+    sql!(
+        "select * from {partition} where {condition}",
+        partition,
+        condition = Sql::from_catalog(condition)
+    )
+}
+
 /// Moves a sequence past the stored ids, and does nothing if it is past them by then. It keeps the
 /// series of values, which may alternate with that of another server.
 pub(crate) fn advance_sequence(table: &QualifiedName, sequence: &LaggingSequence) -> Sql {

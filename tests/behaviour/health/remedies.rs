@@ -192,6 +192,23 @@ async fn remedy_after_expiry(scenario: &Scenario) -> String {
     removal["remedy"].as_str().unwrap().to_owned()
 }
 
+#[tokio::test]
+async fn the_remedy_for_unfinished_work_has_the_query_that_finds_its_rows() {
+    let scenario = inbox_with_condition("topic = 'failed' or topic = 'new' -- unfinished").await;
+    let fail = "insert into inbox (message_id, topic) values (gen_random_uuid(), 'failed')";
+    scenario.app.execute(fail).await;
+    let remedy = remedy_after_expiry(&scenario).await;
+    // This row keeps no expired partition.
+    scenario.app.execute(fail).await;
+
+    let query = remedy.split('`').nth(1).unwrap();
+    assert!(query.starts_with("select"), "{remedy}");
+    let topics = format!("select array_agg(topic::text) from ({query}\n) as kept");
+    assert_eq!(scenario.app.value::<Vec<String>>(&topics).await, ["failed"]);
+    let status = scenario.inboxd(&["status"]).run().await.stdout;
+    assert!(status.contains(query), "{status}");
+}
+
 /// The remedy names the stored condition, and its command with the new one cures the removal.
 async fn assert_is_cured(scenario: &Scenario, stored: &str, new: &str) {
     let remedy = remedy_after_expiry(scenario).await;
