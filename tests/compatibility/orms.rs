@@ -192,11 +192,14 @@ async fn alembic_sees_no_partitions_and_with_the_recipe_leaves_the_inbox_alone()
         ("env.py", recipe("Alembic", "python")),
     ];
     let application = Application::with(&files).await;
+    let serial = "alter table processed_events add id bigserial";
+    application.scenario.app.execute(serial).await;
     application.adopt().await;
     assert_eq!(
         application.execute("python3 autogenerate.py").await,
         [
             "default: add_table orders",
+            "default: remove_column id",
             "default: remove_column inbox_day",
             "recipe: add_table orders",
             "recipe, all schemas: add_table orders",
