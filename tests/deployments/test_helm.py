@@ -13,6 +13,7 @@ from support import (DEPLOY, NOBODY, NOT_ROOT, REMOTE_HOST, VERSION, CommandFail
 CHART = DEPLOY / "helm/inboxd"
 VALUES = Path(__file__).with_name("values.yaml")
 ALL_OPTIONS = f"--values={VALUES}"
+OPENSHIFT = "--api-versions=security.openshift.io/v1"
 TOKEN = "0123456789abcdef"
 
 
@@ -194,6 +195,18 @@ class Helm(DeploymentTest):
         self.path("objects.yaml").write_text(yaml.safe_dump_all(known))
         run("kubernetes-validate", "--strict", "--quiet", self.path("objects.yaml"))
 
+    def test_the_user_and_the_group_of_the_pod_can_each_be_replaced_or_left_out(self) -> None:
+        for flags, ids in [
+            ([], {"runAsUser": 65532, "fsGroup": 65532}),
+            (["--set=podSecurityContext.runAsUser=null"], {"fsGroup": 65532}),
+            (["--set=podSecurityContext.fsGroup=0"], {"runAsUser": 65532, "fsGroup": 0}),
+            ([OPENSHIFT], {}),
+            ([OPENSHIFT, "--set=podSecurityContext.runAsUser=65532"], {"runAsUser": 65532}),
+        ]:
+            pod = pod_of(self.render(*flags)["Job", "inboxd-init"])
+            others = {"runAsNonRoot": True, "seccompProfile": {"type": "RuntimeDefault"}}
+            self.assertEqual(pod["securityContext"], ids | others)
+
     def test_an_update_adds_no_replica(self):
         strategy = self.render()["Deployment", "inboxd"]["spec"]["strategy"]
         self.assertEqual(strategy["rollingUpdate"], {"maxSurge": 0, "maxUnavailable": 1})
@@ -210,7 +223,7 @@ class Helm(DeploymentTest):
         count = len(self.render_chart(CHART, ALL_OPTIONS))
 
         for release in "shop", "inboxd", "s" * 53:
-            objects = self.render_chart(self.path("parent"), release=release)
+            objects = self.render_chart(self.path("parent"), OPENSHIFT, release=release)
             self.assertEqual(len(objects), 2 * count)
             for (kind, name), item in objects.items():
                 self.assertNotIn(name, [release, f"{release}-init"])
@@ -219,6 +232,8 @@ class Helm(DeploymentTest):
                     own, pod = name.removesuffix("-init"), pod_of(item)
                     self.assertEqual(pod["serviceAccountName"], own)
                     self.assertEqual(pod["volumes"][0]["configMap"]["name"], own)
+                    self.assertEqual(set(pod["securityContext"]),
+                                     {"runAsNonRoot", "seccompProfile"})
                 if kind == "Service":
                     self.assertEqual(item["spec"]["selector"]["app.kubernetes.io/instance"], name)
 

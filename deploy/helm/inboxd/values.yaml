@@ -117,13 +117,12 @@ affinity: {}
 topologySpreadConstraints: []
 priorityClassName: ""
 
+# Unless you set them, runAsUser and fsGroup are 65532, the id of the image's user "nonroot". A
+# Secret's files belong to root and to fsGroup, through which inboxd reads a private key.
+# On OpenShift, which assigns its own ids, the chart omits both defaults. `helm template` does not
+# ask the cluster, so give it `--api-versions security.openshift.io/v1` there.
 podSecurityContext:
   runAsNonRoot: true
-  # The id of the image's user "nonroot". On OpenShift, set this to null.
-  runAsUser: 65532
-  # A Secret's files belong to root and to this group, through which inboxd reads a private key. On
-  # OpenShift, set this to null as well.
-  fsGroup: 65532
   seccompProfile: { type: RuntimeDefault }
 
 securityContext:

@@ -8,7 +8,18 @@ automountServiceAccountToken: {{ $values.serviceAccount.automountToken }}
 enableServiceLinks: false
 {{- /* On shutdown, inboxd waits up to 35 seconds for the current step of a run. */}}
 terminationGracePeriodSeconds: 45
-securityContext: {{ toJson $values.podSecurityContext }}
+{{- /* OpenShift assigns these ids itself, and refuses others. They are not in values.yaml, because
+Helm 4.2 ignores a null with which a parent chart tries to remove a default. */}}
+{{- $context := $values.podSecurityContext }}
+{{- $isOpenShift := .root.Capabilities.APIVersions.Has "security.openshift.io/v1" }}
+{{- range $key := list "runAsUser" "fsGroup" }}
+{{- if and $context (hasKey $context $key) }}
+{{- if kindIs "invalid" (index $context $key) }}{{ $context = omit $context $key }}{{ end }}
+{{- else if and $context (not $isOpenShift) }}
+{{- $context = set (deepCopy $context) $key 65532 }}
+{{- end }}
+{{- end }}
+securityContext: {{ toJson $context }}
 {{- with $image.pullSecrets }}
 imagePullSecrets: {{ toJson . }}
 {{- end }}
