@@ -1,14 +1,16 @@
 """The chart, packaged as for a release, with its defaults and with values.yaml of this folder."""
 import json
 import os
+import pty
 import re
+import subprocess
 import unittest
 from pathlib import Path
 
 import yaml
 
-from support import (DEPLOY, NOBODY, NOT_ROOT, REMOTE_HOST, VERSION, CommandFailed, DeploymentTest,
-                     Endpoint, Postgres, run)
+from support import (DEPLOY, NOBODY, NOT_ROOT, PATIENCE_SECONDS, REMOTE_HOST, VERSION,
+                     CommandFailed, DeploymentTest, Endpoint, Postgres, Process, free_port, run)
 
 CHART = DEPLOY / "helm/inboxd"
 VALUES = Path(__file__).with_name("values.yaml")
@@ -92,6 +94,36 @@ class Helm(DeploymentTest):
         command, environment = self.resolve(self.render(), ("Deployment", "inboxd"), secrets)
         self.publish(8087, command, environment).wait_for(lambda: webhook.bodies)
         self.assertEqual([json.loads(body)["status"] for body in webhook.bodies], ["healthy"])
+
+    def job_for(self, url: str) -> tuple[list[str | Path], dict[str, str]]:
+        secrets = {"inboxd": {"DATABASE_URL": url}}
+        return self.resolve(self.render(), ("Job", "inboxd-init"), secrets)
+
+    def test_the_job_waits_for_a_database_that_begins_to_listen_late(self) -> None:
+        postgres = Postgres(self)
+        url = postgres.create_roles()
+        postgres.stop()
+        job = Process(self, *self.job_for(url))
+        job.wait_for(lambda: "Connection refused" in job.log.read_text())
+
+        Process(self, postgres.process.args[2:], {})
+        self.assertEqual(job.process.wait(PATIENCE_SECONDS), 0, job.log.read_text())
+        self.assert_deduplicates(postgres)
+
+    def test_the_jobs_command_waits_neither_at_a_terminal_nor_after_a_refused_login(self) -> None:
+        postgres = Postgres(self)
+        url = postgres.create_roles()
+        keyboard, terminal = pty.openpty()
+        self.addCleanup(os.close, keyboard)
+        self.addCleanup(os.close, terminal)
+        for wrong_url, stdin, error in [
+            (url.replace(str(postgres.port), str(free_port())), terminal, "Connection refused"),
+            (url.replace("secret", "wrong"), subprocess.DEVNULL, "password authentication failed"),
+        ]:
+            command, environment = self.job_for(wrong_url)
+            with self.assertRaisesRegex(CommandFailed, error) as failure:
+                run(*command, env=environment, cwd=self.folder, stdin=stdin, **NOT_ROOT)
+            self.assertNotIn("Trying again", str(failure.exception))
 
     def test_arguments_variables_volumes_and_a_secret_key_reach_the_program(self):
         postgres = Postgres(self)

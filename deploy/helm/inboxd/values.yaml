@@ -102,7 +102,8 @@ extraEnvFrom: []
 extraVolumes: []
 extraVolumeMounts: []
 # Additional containers, such as a database proxy. They start before inboxd and stop after it, which
-# requires Kubernetes 1.29 or later.
+# requires Kubernetes 1.29 or later. The Job waits for up to 30 seconds until the database answers,
+# so give a slower sidecar a startupProbe.
 sidecars: []
 
 resources:

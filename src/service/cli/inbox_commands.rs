@@ -9,7 +9,7 @@ use serde_json::json;
 use super::{
     adopt_dialog,
     arguments::{Acknowledge, Adopt, Arguments, Command, Policy},
-    exit_code, log,
+    exit_code, late_database, log,
     print::{Output, terminal_width},
     texts,
 };
@@ -31,6 +31,10 @@ use crate::service::{
 };
 
 pub(super) async fn execute(arguments: &Arguments, context: &Context) -> Result<Output> {
+    if matches!(arguments.command, Command::Init { dry_run: false, .. }) {
+        late_database::wait_if_unattended(context).await?;
+    }
+
     let mut context = context.clone();
     let creates_inbox = matches!(arguments.command, Command::Init { .. } | Command::Adopt(_));
     if creates_inbox && !context.scope.variables.is_empty() {

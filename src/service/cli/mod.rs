@@ -7,6 +7,7 @@ mod embedded;
 mod exit_code;
 mod first_look;
 mod inbox_commands;
+mod late_database;
 mod log;
 mod manual;
 mod print;

@@ -12,7 +12,7 @@ apiVersion: batch/v1
 kind: Job
 {{ include "inboxd.metadata" (set $this "name" (print (include "inboxd.name" $this) "-init")) }}
 spec:
-  {{- /* With an unreachable database, three attempts end long before Helm stops waiting. */}}
+  {{- /* Each attempt waits 30 seconds for the database, so three end before Helm gives up. */}}
   {{- /* There is no deadline, because `inboxd init` may wait for a run or rebuild a filter. */}}
   backoffLimit: 2
   ttlSecondsAfterFinished: 86400
