@@ -9,7 +9,7 @@ use tokio::{
     sync::{mpsc, oneshot, watch},
     time::{Instant, sleep},
 };
-use tokio_cron_scheduler::{Job, JobScheduler};
+use tokio_cron_scheduler::{Job, JobScheduler, JobSchedulerError};
 use tracing::Instrument;
 
 use crate::clock;
@@ -23,6 +23,9 @@ use crate::service::{
 
 /// How often the idle scheduler sends a heartbeat, so that `/livez` does not report it as stuck.
 const IDLE_HEARTBEAT: Duration = Duration::from_secs(10);
+
+/// How often the cron job's next time is compared with the clock.
+const CLOCK_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The limit for taking requests from the queue: one run serves all of them.
 const ALL_QUEUED: usize = usize::MAX;
@@ -261,22 +264,37 @@ impl Runs {
     }
 }
 
-/// Starts the job that requests a run of each database at the times of the schedule. The caller
-/// keeps the returned scheduler for as long as the service runs.
-pub(super) async fn start_cron(cron: &Cron, databases: Vec<Runs>) -> anyhow::Result<JobScheduler> {
-    let job = Job::new(cron.pattern_with_seconds(), move |_, _| {
+/// Requests a run of each database at the times of the schedule. Returns only after an error.
+///
+/// A job waits for the time that it has computed last. If the clock was far ahead then, that time
+/// is far in the future, so the job is replaced. That starts no run outside the schedule.
+pub(super) async fn follow_cron(cron: &Cron, databases: Vec<Runs>) -> anyhow::Result<()> {
+    let mut jobs = JobScheduler::new().await?;
+    let mut job = jobs.add(cron_job(cron, databases.clone())?).await?;
+    jobs.start().await?;
+    loop {
+        sleep(CLOCK_CHECK_INTERVAL).await;
+        // The clock is read second, so that a job that fires meanwhile does not look late.
+        if let Some(planned) = jobs.next_tick_for_job(job).await?
+            && let Some(next) = cron.next_after(clock::now())
+            && next < planned
+        {
+            jobs.remove(&job).await?;
+            job = jobs.add(cron_job(cron, databases.clone())?).await?;
+            tracing::info!("the clock was set back, so the schedule continues from the new time");
+        }
+    }
+}
+
+fn cron_job(cron: &Cron, databases: Vec<Runs>) -> Result<Job, JobSchedulerError> {
+    Job::new(cron.pattern_with_seconds(), move |_, _| {
         for runs in &databases {
             runs.send(Request {
                 is_from_cron: true,
                 ..Request::default()
             });
         }
-    })?;
-
-    let jobs = JobScheduler::new().await?;
-    jobs.add(job).await?;
-    jobs.start().await?;
-    Ok(jobs)
+    })
 }
 
 /// Sends the id of a run, or the reason why it could not begin, to the operators who requested it.

@@ -72,7 +72,13 @@ pub(crate) async fn serve(
     }
 
     let runs = databases.iter().map(|database| database.runs.clone());
-    let _jobs = scheduler::start_cron(&config.schedule.cron, runs.collect()).await?;
+    let (cron, runs, until) = (config.schedule.cron.clone(), runs.collect(), stop.clone());
+    tasks.spawn(async move {
+        let schedule = scheduler::follow_cron(&cron, runs);
+        if let Some(Err(error)) = until.run_until_cancelled(schedule).await {
+            tracing::error!(%error, "the schedule has failed");
+        }
+    });
 
     let router = http::router(databases.into(), access, stop.clone());
     tasks.spawn(http::listen(listener, router, stop.clone()));

@@ -3,7 +3,7 @@
 use chrono::TimeDelta;
 
 use crate::support::{
-    Clock,
+    Clock, eventually,
     scenario::{FIRST_DAY, FIRST_PARTITION, Scenario},
 };
 
@@ -119,6 +119,43 @@ async fn a_partition_that_a_wrong_clock_has_closed_is_reported_until_an_operator
     assert!(scenario.is_attached(FIRST_PARTITION).await);
     scenario.live_days(1).await;
     assert!(!scenario.exists(FIRST_PARTITION).await);
+}
+
+#[tokio::test]
+async fn the_service_removes_partitions_again_after_its_clock_was_far_ahead() {
+    let scenario = Scenario::first_partition_due().await;
+    let (server, host) = (
+        &scenario.server.clock,
+        Clock::create(&scenario.server.folder, "host"),
+    );
+    host.set(server.now() + TimeDelta::days(365));
+    let config = "observer.interval = '200ms'\nschedule.cron = '0 15 * * *'";
+    let started = server.now();
+    let service = scenario
+        .inboxd(&["serve"])
+        .config(config)
+        .clock(&host)
+        .start();
+    service.status_after("/last_run/started_at", started).await;
+    // The wrong clock reaches a time of the schedule.
+    let stepped = server.now();
+    host.step(TimeDelta::hours(4));
+    service.status_after("/last_run/started_at", stepped).await;
+
+    host.set(server.now());
+    let has_noticed = async || service.log().contains("clock was set back").then_some(());
+    eventually("the service notices the correction", has_noticed).await;
+    assert!(scenario.is_attached(FIRST_PARTITION).await);
+
+    // At 16:00, only the schedule itself starts a run that removes partitions.
+    server.step(TimeDelta::hours(4));
+    host.set(server.now());
+    let is_removed = async || (!scenario.exists(FIRST_PARTITION).await).then_some(());
+    eventually("the removal", is_removed).await;
+
+    // The wrong clock has closed yesterday. Only an operator can tell that this date is wrong.
+    let warning = "inbox: a partition's retention period starts in the future";
+    assert_eq!(scenario.problems().await, [warning]);
 }
 
 #[tokio::test]
