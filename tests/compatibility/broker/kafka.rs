@@ -55,12 +55,14 @@ const PARTITIONS: i32 = 3;
 /// Two strategies of the classic protocol, and the protocol that came with Kafka 4.
 const PROTOCOLS: [&str; 3] = ["range", "cooperative-sticky", "consumer"];
 
-/// The library's warnings in all tests. Kafka is polled on a thread of its own, which logs only to
-/// the global subscriber.
+/// The library's warnings in all tests, and its pauses of partitions. Kafka is polled on a thread
+/// of its own, which logs only to the global subscriber.
 static WARNINGS: LazyLock<NamedTempFile> = LazyLock::new(|| {
     let file = NamedTempFile::new().unwrap();
     tracing_subscriber::fmt()
-        .with_env_filter(EnvFilter::new("inboxd=warn"))
+        .with_env_filter(EnvFilter::new(
+            "inboxd=warn,inboxd::consumer::broker::kafka::poller=trace",
+        ))
         .with_writer(file.reopen().unwrap())
         .init();
     file

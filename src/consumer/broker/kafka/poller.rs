@@ -293,7 +293,9 @@ impl Poller<'_> {
             }
         }
         self.client.pause(&partitions)?;
-        if !self.is_paused {
+        if self.is_paused {
+            tracing::trace!(?partitions, "paused until the consumer has caught up");
+        } else {
             self.client.resume(&partitions)?;
         }
         Ok(())

@@ -42,7 +42,11 @@ async fn a_partition_that_was_paused_when_it_left_is_consumed_when_it_comes_back
     let mut first = connected(broker.source().await).await;
     let mut positions = HashSet::new();
     positions.extend(receive(&mut first, PATIENCE).await.unwrap().position);
-    tokio::time::sleep(Duration::from_secs(4)).await; // until it is paused
+    // Any of the partitions may be the one that leaves.
+    for partition in 0..PARTITIONS {
+        let partition = format!("partition: {partition}");
+        warned(&["paused until", &broker.prefix, &partition]).await;
+    }
     let mut second = connected(broker.source().await).await;
     receive(&mut second, PATIENCE)
         .await
