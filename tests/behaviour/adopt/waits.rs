@@ -124,3 +124,34 @@ async fn only_the_attempt_that_succeeds_explains_the_changes_and_none_mentions_b
         assert_eq!(text.matches(part).count(), times, "{part}: {text}");
     }
 }
+
+#[tokio::test]
+async fn a_key_index_whose_build_was_interrupted_is_built_again() {
+    let scenario = Scenario::empty().await;
+    // The primary key begins with the time, so the guard needs another index.
+    let table = "create table inbox (message_id uuid, topic text, at timestamptz default now(),
+            primary key (at, message_id)) partition by range (at);
+        create table old partition of inbox default";
+    scenario.app.execute(table).await;
+    let indexes = async || {
+        let query = "select array(select indisvalid from pg_index
+            where indrelid = 'old'::regclass and not indisprimary)";
+        scenario.admin.value::<Vec<bool>>(query).await
+    };
+
+    // The build waits for this transaction, after it has created its index as invalid.
+    let consumer = scenario.open_transaction(&insert(1)).await;
+    let adopt = ["adopt", "--inbox=inbox", "--yes"];
+    let mut program = scenario.inboxd(&adopt).start();
+    let build = "from pg_stat_progress_create_index where phase ~ 'waiting for writers'";
+    scenario.wait_for(&format!("select {build}")).await;
+    program.process.kill().await.unwrap();
+    let end = format!("select pg_terminate_backend(pid, 60000) {build}");
+    scenario.admin.execute(&end).await;
+    commit(consumer).await;
+    assert_eq!(indexes().await, [false]);
+
+    scenario.ok(&adopt).await;
+    assert_eq!(indexes().await, [true]);
+    assert_eq!(scenario.deliver(1).await, Ok(0));
+}
