@@ -13,8 +13,9 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
 use chrono::{TimeDelta, TimeZone, Utc};
-use rand::RngExt;
+use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
+use rand::{RngExt, SeedableRng};
 use sqlx::{ConnectOptions, Connection};
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
@@ -100,7 +101,7 @@ async fn adopt_under_load(table: &str, recognises: bool) {
     let original = Database::on_port(server.port, "template1");
     create_work(&original).await;
     original
-        .execute(&table.replace("{rows}", &rows.to_string()))
+        .execute(&format!("select setseed(0); {table}").replace("{rows}", &rows.to_string()))
         .await;
     original.pool.close().await;
 
@@ -281,7 +282,8 @@ impl Consumers {
             .unwrap();
         let tasks = old
             .chunks(old.len() / 4)
-            .map(|part| consume(database.clone(), shared.clone(), part.to_vec()));
+            .zip(0..)
+            .map(|(part, seed)| consume(database.clone(), shared.clone(), part.to_vec(), seed));
         Self {
             tasks: tasks.collect(),
             shared,
@@ -308,6 +310,7 @@ async fn consume(
     database: Database,
     shared: Arc<Shared>,
     mut known: Vec<Uuid>,
+    seed: u64,
 ) -> (Duration, Instant) {
     // The server logs longer waits for a lock. The test insert gives up sooner, so that a consumer
     // never loses a deadlock with it.
@@ -316,17 +319,18 @@ async fn consume(
         .clone()
         .options([("deadlock_timeout", "250ms"), ("log_lock_waits", "on")]);
     let mut connection = options.connect().await.unwrap();
+    let mut random = StdRng::seed_from_u64(seed);
     let mut longest = (Duration::ZERO, Instant::now());
     while !shared.stop.is_cancelled() {
-        let style = *Style::ALL.choose(&mut rand::rng()).unwrap();
-        let mut new: Vec<Uuid> = (0..rand::rng().random_range(1..5))
-            .map(|_| Uuid::new_v4())
+        let style = *Style::ALL.choose(&mut random).unwrap();
+        let mut new: Vec<Uuid> = (0..random.random_range(1..5))
+            .map(|_| Uuid::from_u128(random.random()))
             .collect();
         new.sort();
         let again = shared
             .recognises
             .load(Ordering::Relaxed)
-            .then(|| *known.choose(&mut rand::rng()).unwrap());
+            .then(|| *known.choose(&mut random).unwrap());
         let ids: Vec<Uuid> = again.into_iter().chain(new.iter().copied()).collect();
         let mut transaction = connection.begin().await.unwrap();
         let start = Instant::now();

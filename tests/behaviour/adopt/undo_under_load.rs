@@ -9,6 +9,7 @@
 
 use std::time::{Duration, Instant};
 
+use rand::{RngExt, SeedableRng, rngs::StdRng};
 use tokio_util::sync::CancellationToken;
 
 use super::*;
@@ -110,6 +111,7 @@ async fn undo_until(scenario: &Scenario, step: Option<&str>) {
     let mut program = scenario
         .inboxd(&["adopt", "--inbox=inbox", "--undo"])
         .start();
+    let mut random = StdRng::seed_from_u64(step.map_or(0, str::len) as u64);
     let start = Instant::now();
     while program.process.try_wait().unwrap().is_none() {
         assert!(
@@ -118,7 +120,7 @@ async fn undo_until(scenario: &Scenario, step: Option<&str>) {
             program.log()
         );
         let has_begun = step.is_some_and(|step| program.log().contains(&format!("inboxd: {step}")));
-        tokio::time::sleep(Duration::from_millis(rand::random_range(0..40))).await;
+        tokio::time::sleep(Duration::from_millis(random.random_range(0..40))).await;
         if has_begun {
             let _ = program.process.kill().await;
         }
@@ -131,8 +133,9 @@ async fn undo_until(scenario: &Scenario, step: Option<&str>) {
 /// Counts up the topic of random stored messages. Returns the number of updates that succeeded.
 async fn work(database: Database, rows: u32, stop: CancellationToken) -> i64 {
     let (mut session, mut updates) = (database.connect().await, 0);
+    let mut random = StdRng::seed_from_u64(0);
     for _ in (0..1_000_000).take_while(|_| !stop.is_cancelled()) {
-        let number = rand::random_range(0..rows);
+        let number = random.random_range(0..rows);
         let update = format!(
             "update inbox set topic = topic::int + 1 where message_id = md5('{number}')::uuid"
         );

@@ -6,6 +6,7 @@ use std::{
     sync::{Arc, Mutex},
 };
 
+use rand::{RngExt, SeedableRng, rngs::StdRng};
 use sqlx::{ConnectOptions, PgConnection};
 use tokio::task::JoinHandle;
 
@@ -138,6 +139,7 @@ impl Log {
 
 async fn consume(database: Database, claim: Claim, index: usize, log: Arc<Mutex<Log>>) {
     let mut session: Option<PgConnection> = None;
+    let mut random = StdRng::seed_from_u64(index as u64);
     for turn in 0..MAX_DELIVERIES {
         let number = {
             let mut log = log.lock().unwrap();
@@ -148,7 +150,7 @@ async fn consume(database: Database, claim: Claim, index: usize, log: Arc<Mutex<
             match turn % 3 {
                 // Another consumer may be processing the latest message.
                 0 | 1 => log.sent - 1,
-                _ => rand::random_range(RESERVED..log.sent),
+                _ => random.random_range(RESERVED..log.sent),
             }
         };
         let sql = format!(

@@ -9,6 +9,7 @@ use std::{
 };
 
 use futures_util::future::join_all;
+use rand::{RngExt, SeedableRng, rngs::StdRng};
 
 use super::*;
 
@@ -83,6 +84,7 @@ async fn twenty_five_kills_at_random_moments_cost_no_message_and_keep_the_order(
         tokio::time::sleep(Duration::from_millis(20)).await;
         work(transaction, delivery).await
     };
+    let mut random = StdRng::seed_from_u64(1);
     for _ in 0..25 {
         let proxy = Proxy::start(node().port).await;
         broker.port = proxy.port;
@@ -90,7 +92,7 @@ async fn twenty_five_kills_at_random_moments_cost_no_message_and_keep_the_order(
         let health = consumer.health();
         let kill = async {
             working(&health).await;
-            tokio::time::sleep(Duration::from_millis(rand::random_range(0..200))).await;
+            tokio::time::sleep(Duration::from_millis(random.random_range(0..200))).await;
             proxy.cut();
         };
         let source = broker.source().await;
