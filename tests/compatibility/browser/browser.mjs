@@ -1,5 +1,5 @@
 // A real browser for the page whose address is the first argument. SCREENSHOTS names a folder for
-// pictures of each view, and TOKEN is the default password.
+// pictures of each view, and TOKEN is the default password. WINDOW opens a window on DISPLAY.
 import assert from 'node:assert/strict';
 import { readFileSync } from 'node:fs';
 import { createRequire } from 'node:module';
@@ -17,9 +17,11 @@ const quiet = [
 ];
 // A browser sends fewer headers to a site that is neither localhost nor served over TLS.
 const remoteName = ['--host-resolver-rules=MAP inboxd.test 127.0.0.1', '--no-proxy-server'];
+const onX11 = process.env.WINDOW ? ['--ozone-platform=x11'] : [];
 export const browser = await chromium.launch({
   executablePath: '/usr/bin/chromium',
-  args: ['--no-sandbox', '--disable-gpu', '--disable-quic', ...quiet, ...remoteName],
+  headless: !process.env.WINDOW,
+  args: ['--no-sandbox', '--disable-gpu', '--disable-quic', ...quiet, ...remoteName, ...onX11],
 });
 
 // Opens the page. With a `login` such as `user:password@`, that is a part of the address.

@@ -1,21 +1,50 @@
-// Logs in through the browser's own challenge, which a header set by a test would skip. The
-// arguments are the page's address, a token that reads, and one that changes.
+// Logs in through the browser's own password prompt. The prompt is not a part of the page, so the
+// browser gets a window on a private X server, and xdotool presses the keys. The arguments are the
+// page's address, a token that reads, and one that changes.
 import assert from 'node:assert/strict';
-import { browser, follow, open, press } from './browser.mjs';
+import { execFileSync, spawn } from 'node:child_process';
+import { once } from 'node:events';
 
-const [readToken, adminToken] = process.argv.slice(3);
+const [address, readToken, adminToken] = process.argv.slice(2);
 
-// Playwright fills in the browser's dialog with these, if the browser shows one.
-const dialog = (password) => ({ httpCredentials: { username: 'anyone', password } });
+// The server chooses a free display, and ends when the browser has left it.
+const xServer = spawn('Xvfb', ['-displayfd', '1', '-nolisten', 'tcp', '-terminate']);
+const [display] = await once(xServer.stdout, 'data');
+process.env.DISPLAY = `:${Number(display)}`;
+process.env.WINDOW = 'yes';
+const { browser, follow, open, press } = await import('./browser.mjs');
+
+// Does something that loads a page. A prompt is open once the blank page behind it has loaded.
+async function loading(page, action) {
+  await Promise.all([page.waitForEvent('load'), action()]);
+}
+const hasPrompt = async (page) => (await page.innerText('body')) === '';
+// Playwright reports a navigation that ends at a prompt as an error.
+const visit = (page) => loading(page, () => page.goto(address).catch(() => {}));
+const type = (page, keys) => loading(page, () => execFileSync('xdotool', ['type', '--', keys]));
+const cancel = (page) => loading(page, () => execFileSync('xdotool', ['key', 'Escape']));
 
 try {
-  const admin = await open(dialog(adminToken));
-  assert.equal(await admin.title(), 'inboxd: healthy');
-  await press(admin, '#run', 'without any steps', 'a test');
-  await follow(admin, 'tbody a', '/inbox');
-  assert.equal(await admin.textContent('h1'), 'inbox');
+  const page = await browser.newPage();
+  await visit(page);
+  assert.ok(await hasPrompt(page));
+  await cancel(page);
+  assert.equal(await page.textContent('h1'), 'Unauthorized');
+  assert.match(await page.textContent('.notice'), /reload the page, and enter the token/);
 
-  const reader = await open(dialog(readToken));
+  await visit(page);
+  await type(page, 'anyone\ta-wrong-token\n');
+  assert.ok(await hasPrompt(page), 'the browser asks again');
+
+  // The user name may stay empty.
+  await type(page, `\t${adminToken}\n`);
+  assert.equal(await page.title(), 'inboxd: healthy');
+  await press(page, '#run', 'without any steps', 'a test');
+  await follow(page, 'tbody a', '/inbox');
+  assert.equal(await page.textContent('h1'), 'inbox');
+
+  // Playwright answers the challenge with these, and shows no prompt.
+  const reader = await open({ httpCredentials: { username: 'anyone', password: readToken } });
   assert.equal(await reader.title(), 'inboxd: healthy');
   assert.equal(await reader.locator('button:visible').count(), 0);
 
@@ -23,4 +52,5 @@ try {
   await press(bookmark, '#run', 'without any steps', 'a test');
 } finally {
   await browser.close();
+  xServer.kill();
 }
