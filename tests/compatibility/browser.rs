@@ -9,7 +9,7 @@ use tokio::{process::Command, time::timeout};
 
 use crate::support::{
     ADMIN_TOKEN, Database, PATIENCE, eventually, free_port, inboxd,
-    scenario::{FIRST_PARTITION, Scenario, attempt, insert, message_id},
+    scenario::{FIRST_DAY, FIRST_PARTITION, Scenario, attempt, insert, message_id},
     shards::{Shards, name},
     succeeded,
 };
@@ -43,7 +43,7 @@ async fn an_operator_handles_a_message_a_partition_and_an_incident_in_the_browse
 }
 
 #[tokio::test]
-async fn a_browser_logs_in_with_a_token_as_its_password() {
+async fn the_password_prompt_of_a_browser_can_be_cancelled_and_accepts_only_a_token() {
     let read_token = "a-token-that-reads";
     let admin_token = "a-token-that-changes";
     let scenario = Scenario::inbox().await;
@@ -94,11 +94,33 @@ async fn the_page_explains_a_refused_token_a_wrong_address_an_untested_inbox_and
 }
 
 #[tokio::test]
-async fn run_maintenance_names_its_removals_and_the_focus_stays_on_its_day() {
+async fn run_maintenance_removes_only_what_its_dialog_names_and_reports_each_failed_step() {
     let scenario = Scenario::first_partition_due().await;
     let service = scenario.serve().await;
-    run_browser("removals.mjs", &[&service.url]).await;
+    run_browser("removals.mjs", &[&service.url, &scenario.app.url]).await;
     assert!(!scenario.exists(FIRST_PARTITION).await);
+}
+
+#[tokio::test]
+async fn a_page_shows_the_time_of_its_content_and_keeps_values_and_dates_readable() {
+    let scenario = Scenario::second_day().await;
+    let two_lines = r"update inbox set topic = E'first line\n  second line'";
+    scenario.app.execute(two_lines).await;
+    let reason = format!(
+        "--reason={}",
+        "The auditors need these messages. ".repeat(6)
+    );
+    scenario.ok(&["hold", FIRST_DAY, &reason]).await;
+    let service = scenario.serve().await;
+    run_browser("reading.mjs", &[&service.url, &message_id(1).to_string()]).await;
+}
+
+#[tokio::test]
+async fn a_button_says_that_nothing_has_changed_if_postgresql_has_stopped() {
+    let scenario = Scenario::inbox().await;
+    let service = scenario.serve().await;
+    scenario.server.stop();
+    run_browser("outage.mjs", &[&service.url]).await;
 }
 
 #[tokio::test]

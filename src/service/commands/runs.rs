@@ -9,7 +9,10 @@ use crate::service::{
     plan::Action,
     postgres::{
         Pause, RunRecord, StepRecord, Store,
-        store::{self, runs::StepOutcome},
+        store::{
+            self,
+            runs::{StepOutcome, unfinished_removals},
+        },
     },
     run::Context,
 };
@@ -28,35 +31,56 @@ pub(crate) struct RunReport {
     pause: Option<Pause>,
 }
 
-impl fmt::Display for RunReport {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+impl RunReport {
+    /// Says how the run has ended, and what has become of each partition that it has detached.
+    pub(crate) fn summary(&self) -> String {
         let run = &self.run;
-        write!(f, "Maintenance run {} ", run.id)?;
-        if let Some(error) = &run.error {
-            write!(f, "failed: {error}")?;
-        } else if run.finished_at.is_none() {
-            write!(f, "has not finished.")?;
-        } else if run.steps.is_empty() {
-            write!(f, "has finished without any steps.")?;
-            if let Some(pause) = &self.pause {
-                write!(f, " {}", pause::notice(pause.until))?;
-            }
-        } else {
-            write!(f, "has finished, with {}.", run.outcome_text())?;
-        }
+        let mut lines = vec![format!("Maintenance run {} {}", run.id, self.ending())];
         for record in &run.steps {
             match (&record.step.action, &record.outcome) {
                 (Action::Drop(target), StepOutcome::Done) => {
-                    write!(f, "\nDropped {}.", target.partition)?;
+                    lines.push(format!("Dropped {}.", target.partition));
                 }
                 (Action::Keep(target), StepOutcome::Done) => {
-                    write!(
-                        f,
-                        "\nDetached {}, which stays as a table.",
-                        target.partition
-                    )?;
+                    let table = &target.partition;
+                    lines.push(format!("Detached {table}, which stays as a table."));
                 }
                 _ => {}
+            }
+        }
+        for step in unfinished_removals(&run.steps) {
+            lines.push(format!(
+                "Detached {}. Its rows are no longer in the inbox, but the table still exists.",
+                step.table()
+            ));
+        }
+        lines.join("\n")
+    }
+
+    fn ending(&self) -> String {
+        let run = &self.run;
+        if let Some(error) = &run.error {
+            format!("failed: {error}")
+        } else if run.finished_at.is_none() {
+            "has not finished.".into()
+        } else if !run.steps.is_empty() {
+            format!("has finished, with {}.", run.outcome_text())
+        } else if let Some(pause) = &self.pause {
+            let notice = pause::notice(pause.until);
+            format!("has finished without any steps. {notice}")
+        } else {
+            "has finished without any steps.".into()
+        }
+    }
+}
+
+/// The summary, followed by each step that is not done.
+impl fmt::Display for RunReport {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.summary())?;
+        for record in &self.run.steps {
+            if !matches!(record.outcome, StepOutcome::Done) {
+                write!(f, "\n{}", describe_step(record))?;
             }
         }
         Ok(())

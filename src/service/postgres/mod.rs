@@ -28,7 +28,7 @@ pub(crate) mod webhook_lock;
 pub(crate) use self::{
     catalog::blockers::WaitsFor,
     connection::{
-        ConnectionString, Database, Heartbeat, Session, SlotLength, UrlSource, WaitLog,
+        ConnectionString, Contact, Database, Heartbeat, Session, SlotLength, UrlSource, WaitLog,
         environment, wait_for_connections_to_end,
     },
     role::Role,

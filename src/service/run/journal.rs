@@ -13,6 +13,9 @@ use crate::service::{
 pub(super) struct Journal {
     /// The id of the run's row, or why that row could not be inserted.
     pub(super) id: Result<i64>,
+    /// Whether a failure deserves an event even if no step succeeds. One that the service merely
+    /// meets again does not, because its retries would fill the history.
+    pub(super) has_failure_to_report: bool,
     audit: Audit,
     done: Vec<DoneStep>,
     unwritten_events: Vec<Event>,
@@ -29,6 +32,7 @@ impl Journal {
         };
         Ok(Self {
             id,
+            has_failure_to_report: false,
             audit,
             done: Vec::new(),
             unwritten_events: Vec::new(),
@@ -72,8 +76,10 @@ impl Journal {
             };
             self.id = Ok(id);
 
-            self.unwritten_events
-                .extend(record::run_event(id, &self.done));
+            if !self.done.is_empty() || self.has_failure_to_report {
+                self.unwritten_events
+                    .extend(record::run_event(id, &self.done, steps));
+            }
             let error = error.or(self.write_events(session).await.err());
             let mut store = Store::open(session).await?;
             let record = store.finish_run(id, steps, error.as_ref()).await?;

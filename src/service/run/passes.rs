@@ -23,7 +23,7 @@ use super::{
 };
 use crate::service::{
     error::{Error, ErrorKind, Result},
-    inbox::{Inbox, Partition},
+    inbox::{Inbox, Partition, QualifiedName},
     plan::{self, Action, Phase, RemovalAttempt, Step},
     postgres::{
         History, RunRecord, Session, SlotLength, StepRecord, Store, advisory_locks, catalog,
@@ -52,6 +52,8 @@ struct Pass {
     has_tried_other_steps: bool,
     /// Whether it has left a removal because the run has to wait for the standbys first.
     needs_standbys: bool,
+    /// Whether it has left a removal that the operator has not listed.
+    has_unconfirmed_removal: bool,
 }
 
 /// A maintenance run that has begun. [`Run::finish`] does the work.
@@ -60,6 +62,8 @@ pub(crate) struct Run {
     context: Context,
     session: Session,
     started_by: StartedBy,
+    /// The only partitions that the run may remove. `None` if it may remove all that are due.
+    pub(crate) remove_only: Option<Vec<QualifiedName>>,
     /// Each step of this run so far, with its outcome.
     steps: Vec<StepRecord>,
     /// The failed steps with which this run has blocked consumers.
@@ -130,6 +134,7 @@ impl Run {
             steps: Vec::new(),
             blocking_failures: Vec::new(),
             started_by,
+            remove_only: None,
             steps_of_last_run: Vec::new(),
             needs_long_slot: false,
             standbys: Standbys::default(),
@@ -257,6 +262,10 @@ impl Run {
             self.standbys.plan_wait(&observation);
             return Ok(());
         }
+        // A removal that was not tried may still be stuck, or still have to wait for a standby.
+        if last_pass.has_unconfirmed_removal {
+            return Ok(());
+        }
         self.store_stuck_removals(&observation).await?;
         let postponed = self.inboxes_with_postponed_removals(&observation);
         standbys::store_postponements(&mut self.session, &observation, &postponed).await
@@ -347,6 +356,7 @@ impl Run {
                 Decision::Skip(reason) => {
                     tracing::debug!(?reason, "did not {step}");
                     pass.needs_standbys |= matches!(reason, Reason::StandbysNotChecked);
+                    pass.has_unconfirmed_removal |= matches!(reason, Reason::NotConfirmed);
                     if let Some(record) = self.record_of_skipped(step, &reason) {
                         self.record(record);
                     }
@@ -375,6 +385,7 @@ impl Run {
     ) -> Situation<'a> {
         Situation {
             started_by: self.started_by,
+            remove_only: self.remove_only.as_deref(),
             now: observation.now,
             inbox,
             inboxes: &observation.inboxes,
@@ -393,7 +404,7 @@ impl Run {
     fn record_of_skipped(&self, step: Step, reason: &Reason) -> Option<StepRecord> {
         let last_failure = find_failure(&self.steps_of_last_run, &step).cloned();
         match reason {
-            Reason::LeftToScheduledRun => last_failure,
+            Reason::LeftToScheduledRun | Reason::NotConfirmed => last_failure,
             Reason::StandbyIsBusy => last_failure.or(Some(StepRecord {
                 step,
                 outcome: StepOutcome::Postponed,
@@ -507,6 +518,8 @@ impl Run {
                 let now = catalog::server_state(&mut self.session).await?.now;
                 let last_run = &self.steps_of_last_run;
                 retry = backoff::retry_after_failure(&step, inbox, &error, took, last_run, now);
+                self.journal.has_failure_to_report |=
+                    self.started_by.is_manual() || find_failure(last_run, &step).is_none();
                 StepOutcome::Failed(error)
             }
         };

@@ -13,7 +13,7 @@ use crate::service::{
     inbox::Inbox,
     plan::Step,
     postgres::{
-        Event, EventKind, History, Session, Sql, Store,
+        Event, EventKind, History, Level, Session, Sql, StepRecord, Store,
         store::{doubled, events, inboxes, partitions, runs},
     },
 };
@@ -35,21 +35,37 @@ pub(crate) fn step_event(step: &Step, history: History) -> Option<Event> {
     Some(Event::new(kind, Some(&step.inbox), text))
 }
 
-/// The history event that sums up a run, as in `Maintenance run 7: created …`. `None` if it did
-/// nothing.
-pub(super) fn run_event(id: i64, done: &[DoneStep]) -> Option<Event> {
-    let first_step = &done.first()?.step;
-    let summary = summarize(done)
-        .unwrap_or_else(|| format!("{} {}", first_step.action.verb(), first_step.subject()));
-    let inboxes: BTreeSet<_> = done.iter().map(|done| done.step.inbox.clone()).collect();
+/// The history event that sums up a run, as in `Maintenance run 7: created …; could not drop …`.
+/// Its detail has the error of each failed step. `None` if no step is done or has failed.
+pub(super) fn run_event(id: i64, done: &[DoneStep], steps: &[StepRecord]) -> Option<Event> {
+    let mut outcomes = summarized_steps(done);
+    let detached = runs::unfinished_removals(steps).into_iter();
+    outcomes.extend(detached.map(|step| ("detached".into(), step)));
+
+    let mut errors = Vec::new();
+    for record in steps {
+        if let Some(error) = record.failure() {
+            let step = &record.step;
+            outcomes.push((format!("could not {}", step.action.verb()), step));
+            errors.push(format!("Could not {step}: {error}"));
+        }
+    }
+    if outcomes.is_empty() {
+        let first_step = &done.first()?.step;
+        outcomes.push((first_step.action.verb().into(), first_step));
+    }
 
     // A run can concern several inboxes, so they are set below and not passed to `new`.
-    let mut event = Event::new(
-        EventKind::Run,
-        None,
-        format!("Maintenance run {id}: {summary}"),
-    );
+    let description = format!("Maintenance run {id}: {}", group_by_verb(&outcomes));
+    let mut event = Event::new(EventKind::Run, None, description);
+    let concerned = done.iter().map(|done| &done.step);
+    let concerned = concerned.chain(outcomes.iter().map(|(_, step)| *step));
+    let inboxes: BTreeSet<_> = concerned.map(|step| step.inbox.clone()).collect();
     event.inboxes = inboxes.into_iter().collect();
+    if !errors.is_empty() {
+        event.level = Level::Warning;
+        event.detail = Some(errors.join("\n"));
+    }
     Some(event)
 }
 
@@ -63,14 +79,27 @@ fn restore_event(inbox: &Inbox) -> Event {
     Event::new(EventKind::Run, Some(inbox.name()), text)
 }
 
-/// Groups the tables by verb and inbox, as in `created a, b of inbox; dropped c of inbox`. `None`
-/// if no step has a verb.
+/// Says what a run has done. `None` if no step has a verb for that.
 pub(super) fn summarize(done: &[DoneStep]) -> Option<String> {
-    let mut groups: Vec<(&str, &Step, Vec<&String>)> = Vec::new();
+    let outcomes = summarized_steps(done);
+    (!outcomes.is_empty()).then(|| group_by_verb(&outcomes))
+}
+
+/// The steps that a run's summary lists, each after its verb.
+fn summarized_steps(done: &[DoneStep]) -> Vec<(String, &Step)> {
+    let mut outcomes = Vec::new();
     for DoneStep { step, history } in done {
-        let History::Summary(verb) = history else {
-            continue;
-        };
+        if let History::Summary(verb) = history {
+            outcomes.push((verb.to_string(), step));
+        }
+    }
+    outcomes
+}
+
+/// Groups the tables by verb and inbox, as in `created a, b of inbox; dropped c of inbox`.
+fn group_by_verb(outcomes: &[(String, &Step)]) -> String {
+    let mut groups: Vec<(&str, &Step, Vec<&String>)> = Vec::new();
+    for (verb, step) in outcomes {
         let table = &step.table().name;
         let mut known = groups.iter_mut();
         match known.find(|(known, first, _)| known == verb && first.inbox == step.inbox) {
@@ -88,7 +117,7 @@ pub(super) fn summarize(done: &[DoneStep]) -> Option<String> {
         }
     };
     let parts: Vec<String> = groups.iter().map(describe).collect();
-    (!parts.is_empty()).then(|| parts.join("; "))
+    parts.join("; ")
 }
 
 /// Stores each inbox's policy and partitions, and whether the inbox could accept duplicates. It

@@ -5,7 +5,7 @@ use chrono::{DateTime, Utc};
 
 use super::{backoff, standbys};
 use crate::service::{
-    inbox::Inbox,
+    inbox::{Inbox, QualifiedName},
     plan::{Action, Phase, Step},
     postgres::{StepRecord, steps, store::runs::StepOutcome},
 };
@@ -22,7 +22,7 @@ pub(crate) enum StartedBy {
 }
 
 impl StartedBy {
-    fn is_manual(self) -> bool {
+    pub(super) fn is_manual(self) -> bool {
         matches!(self, Self::Operator | Self::Repair)
     }
 
@@ -35,6 +35,8 @@ impl StartedBy {
 /// What a run knows when it comes to a step.
 pub(super) struct Situation<'a> {
     pub(super) started_by: StartedBy,
+    /// The only partitions that the run may remove. `None` if it may remove all that are due.
+    pub(super) remove_only: Option<&'a [QualifiedName]>,
     pub(super) now: DateTime<Utc>,
     /// The step's inbox, and all inboxes of the run.
     pub(super) inbox: &'a Inbox,
@@ -66,6 +68,7 @@ pub(super) enum Decision<'a> {
 pub(super) enum Reason<'a> {
     ChangeHasFailed,
     LeftToScheduledRun,
+    NotConfirmed,
     JustFrozen,
     JustAttached,
     StandbysNotChecked,
@@ -81,7 +84,8 @@ pub(super) enum Reason<'a> {
 /// Decides whether a step is applied now. The first rule that matches keeps it back.
 ///
 /// 1. Another step of the same change has failed in this run, such as the detach before a drop.
-/// 2. A freeze or the removal of a partition waits for the schedule or for an operator.
+/// 2. A freeze or the removal of a partition waits for the schedule or for an operator. If the
+///    operator has listed the partitions to remove, any other waits for a later run.
 /// 3. A run never freezes a table twice, although PostgreSQL 14 reports a vacuum only after a
 ///    delay. Nor does it remove a table that it has created or attached.
 /// 4. A removal waits until the standbys are idle, or is postponed: see `standbys.rs`. New
@@ -114,6 +118,11 @@ fn reason_to_skip<'a>(step: &Step, situation: &Situation<'a>) -> Option<Reason<'
     }
     if step.phase.waits_for_schedule() && situation.started_by == StartedBy::Service {
         return Some(Reason::LeftToScheduledRun);
+    }
+    let removes_partition = matches!(step.action, Action::Detach(_)) || step.action.ends_removal();
+    let is_unlisted = |listed: &[QualifiedName]| !listed.contains(step.table());
+    if removes_partition && situation.remove_only.is_some_and(is_unlisted) {
+        return Some(Reason::NotConfirmed);
     }
     let is_same = |record: &StepRecord| record.step.belongs_with(step);
     if step.phase == Phase::Freeze && situation.steps_so_far.iter().any(is_same) {
@@ -230,6 +239,7 @@ mod tests {
     struct Case {
         step: Step,
         started_by: StartedBy,
+        remove_only: Option<Vec<QualifiedName>>,
         now: DateTime<Utc>,
         inboxes: Vec<Inbox>,
         steps_so_far: Vec<StepRecord>,
@@ -251,6 +261,7 @@ mod tests {
             Self {
                 step,
                 started_by: StartedBy::Schedule,
+                remove_only: None,
                 now: at(22, 12),
                 inboxes: vec![inbox, other],
                 steps_so_far: Vec::new(),
@@ -267,6 +278,7 @@ mod tests {
         fn decision(&self) -> String {
             let situation = Situation {
                 started_by: self.started_by,
+                remove_only: self.remove_only.as_deref(),
                 now: self.now,
                 inbox: &self.inboxes[0],
                 inboxes: &self.inboxes,
@@ -347,6 +359,27 @@ mod tests {
             case.standbys = Postpone => "StandbyIsBusy";
             case.standbys = Force => "ApplyInLongTurn";
             case.is_count_unstored = true => "ApplyInLongTurn";
+        }
+    }
+
+    #[test]
+    fn a_run_with_a_list_of_partitions_removes_no_other_and_takes_all_other_steps() {
+        let removal = |action| step(Phase::Remove, action);
+        cases! {
+            given case = Case {
+                remove_only: Some(vec![partition_name(18)]),
+                ..Case::new(detach(18))
+            };
+            check case.decision();
+
+            unchanged() => "ApplyInLongTurn";
+            case.remove_only = Some(Vec::new()) => "NotConfirmed";
+            case.step = detach(19) => "NotConfirmed";
+            case.step = removal(Action::Drop(target(19))) => "NotConfirmed";
+            case.step = removal(Action::Keep(target(19))) => "NotConfirmed";
+            // A pending detach would block that of the listed partition.
+            case.step = removal(Action::Finalize(target(19))) => "ApplyInLongTurn";
+            case.step = create(25) => "Apply";
         }
     }
 

@@ -163,6 +163,12 @@ impl ManagedDatabase {
         self.context.clone().limited_to(inbox)
     }
 
+    /// Starts a run for the request that has this handle. See [`Runs::start_for_operator`].
+    pub(super) async fn start_run(&self, remove_only: Option<Vec<QualifiedName>>) -> Result<i64> {
+        let contact = self.context.database.contact.clone();
+        self.runs.start_for_operator(remove_only, contact).await
+    }
+
     /// Runs a command, after waiting until fewer than [`MAX_REQUESTS`] others are running.
     pub(super) async fn execute<T>(&self, command: impl Future<Output = T>) -> T {
         // This cannot fail, because the semaphore is never closed.

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use tokio::{
     sync::{mpsc, oneshot, watch},
-    time::{Instant, sleep},
+    time::{Instant, sleep, timeout},
 };
 use tokio_cron_scheduler::{Job, JobScheduler, JobSchedulerError};
 use tracing::Instrument;
@@ -15,9 +15,10 @@ use tracing::Instrument;
 use crate::clock;
 use crate::service::{
     adopt,
-    error::{Error, Result},
+    error::{Error, ErrorKind, Result},
+    inbox::QualifiedName,
     plan::Cron,
-    postgres::{RunRecord, Session, SlotLength},
+    postgres::{Contact, RunRecord, Session, SlotLength},
     run::{Context, Run, StartedBy},
 };
 
@@ -27,8 +28,11 @@ const IDLE_HEARTBEAT: Duration = Duration::from_secs(10);
 /// How often the cron job's next time is compared with the clock.
 const CLOCK_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
-/// The limit for taking requests from the queue: one run serves all of them.
+/// The limit for taking requests from the queue.
 const ALL_QUEUED: usize = usize::MAX;
+
+/// How long a request that needs a run of its own waits for the end of the run in progress.
+const OWN_RUN_WAIT: Duration = Duration::from_secs(10);
 
 /// The task that executes the maintenance runs of one database.
 pub(super) struct Scheduler {
@@ -44,10 +48,14 @@ pub(super) struct Runs {
     progress: watch::Sender<Progress>,
 }
 
-/// A request for a maintenance run. All requests that are queued when a run begins share that run.
+/// A request for a maintenance run. [`take_requests_for_one_run`] decides which ones share a run.
 #[derive(Default)]
 struct Request {
     is_from_cron: bool,
+    /// The only partitions that the run may remove. `None` if it may remove all that are due.
+    remove_only: Option<Vec<QualifiedName>>,
+    /// Tells an operator's request that its run has connected to the database.
+    contact: Contact,
     /// Receives the run's id when the run begins. Set only for requests from an operator.
     begun: Option<oneshot::Sender<Result<i64>>>,
     /// Dropped when the run ends, which wakes the task that waits for it.
@@ -105,7 +113,7 @@ impl Scheduler {
         );
     }
 
-    /// Executes one run at once, and then one for all requests that were queued meanwhile.
+    /// Executes one run at once, and then the runs for the requests that were queued meanwhile.
     async fn serve_requests(mut self) {
         let stop = self.context.stop.clone();
         let startup_request = Request::default();
@@ -116,10 +124,12 @@ impl Scheduler {
                 let Some(session) = stop.run_until_cancelled(connect).await else {
                     return;
                 };
-                let result = self.run_once(session, &mut requests).await;
+                let mut served = take_requests_for_one_run(&mut requests);
+                let result = self.run_once(session, &mut served).await;
                 self.runs.note_end(result);
                 // Dropping the requests wakes their senders, so the result must be noted first.
-                requests.clear();
+                drop(served);
+                continue;
             }
 
             tokio::select! {
@@ -176,30 +186,54 @@ impl Scheduler {
     }
 
     async fn begin_run(&self, session: Result<Session>, requests: &[Request]) -> Result<Run> {
-        Run::begin(
-            &self.context,
-            session?,
-            started_by(requests, &self.context.cron),
-        )
-        .await
+        let session = session?;
+        for request in requests {
+            request.contact.note();
+        }
+        let started_by = started_by(requests, &self.context.cron);
+        let mut run = Run::begin(&self.context, session, started_by).await?;
+        run.remove_only = requests.iter().find_map(|it| it.remove_only.clone());
+        Ok(run)
     }
 }
 
 impl Runs {
     /// Starts a run for an operator, unless one is in progress, and returns the run's id. An
     /// operator's run also retries failed steps whose backoff has not ended.
-    pub(super) async fn start_for_operator(&self) -> Result<i64> {
-        if let Some(id) = self.progress.borrow().running {
-            return Ok(id);
+    ///
+    /// A run in progress is not bound by `remove_only`, so such a request cannot join it.
+    pub(super) async fn start_for_operator(
+        &self,
+        remove_only: Option<Vec<QualifiedName>>,
+        contact: Contact,
+    ) -> Result<i64> {
+        let running = self.progress.borrow().running;
+        match (running, &remove_only) {
+            (Some(id), None) => return Ok(id),
+            (Some(id), Some(_)) => self.wait_for_end_of(id).await?,
+            (None, _) => {}
         }
 
         let (sender, begun) = oneshot::channel();
         self.send(Request {
+            remove_only,
+            contact,
             begun: Some(sender),
             ..Request::default()
         });
         // The scheduler drops a request without an answer only at shutdown.
         begun.await.unwrap_or_else(|_| Err(Error::shutting_down()))
+    }
+
+    /// Fails if the run is still in progress after [`OWN_RUN_WAIT`].
+    async fn wait_for_end_of(&self, id: i64) -> Result<()> {
+        let mut progress = self.progress.subscribe();
+        let end = progress.wait_for(|progress| progress.running != Some(id));
+        if timeout(OWN_RUN_WAIT, end).await.is_ok() {
+            return Ok(());
+        }
+        let message = format!("maintenance run {id} is still in progress");
+        Err(Error::new(ErrorKind::InProgress, message).with_hint("Try again once it has ended"))
     }
 
     /// Requests a new run and waits for its end. A run in progress may have missed a recent change.
@@ -297,6 +331,15 @@ fn cron_job(cron: &Cron, databases: Vec<Runs>) -> Result<Job, JobSchedulerError>
     })
 }
 
+/// Takes all requests, unless one of them limits the removals. That one gets a run of its own,
+/// because the others would either exceed its limit or lose their own removals.
+fn take_requests_for_one_run(requests: &mut Vec<Request>) -> Vec<Request> {
+    match requests.iter().position(|it| it.remove_only.is_some()) {
+        Some(index) => vec![requests.remove(index)],
+        None => std::mem::take(requests),
+    }
+}
+
 /// Sends the id of a run, or the reason why it could not begin, to the operators who requested it.
 fn answer_operators(requests: &mut [Request], answer: &Result<i64>) {
     for request in requests {
@@ -337,6 +380,20 @@ fn started_by(requests: &[Request], cron: &Cron) -> StartedBy {
 mod tests {
     use super::*;
     use crate::service::postgres::{ConnectionString, Database};
+
+    #[test]
+    fn a_request_that_limits_the_removals_shares_its_run_with_no_other() {
+        let request = |is_limited: bool| Request {
+            remove_only: is_limited.then(Vec::new),
+            ..Request::default()
+        };
+        let mut requests = Vec::from([false, true, false, true].map(request));
+        for expected in [&[true][..], &[true], &[false, false], &[]] {
+            let served = take_requests_for_one_run(&mut requests);
+            let limits = Vec::from_iter(served.iter().map(|it| it.remove_only.is_some()));
+            assert_eq!(limits, expected);
+        }
+    }
 
     #[tokio::test(start_paused = true)]
     async fn the_heartbeat_goes_on_without_a_database_and_ends_with_the_scheduler() {

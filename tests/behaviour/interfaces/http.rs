@@ -5,6 +5,7 @@ mod access;
 mod anonymous;
 mod openapi;
 mod refusals;
+mod runs;
 
 use chrono::{DateTime, Utc};
 use reqwest::Response;

@@ -39,7 +39,7 @@ try {
 
   await follow(page, 'tbody a', '/inbox');
   await press(page, 'tr:has(th:has-text("Mon 1 Mar")) button', 'is kept until you release', 'audit');
-  await page.waitForSelector('td:has-text("held audit")');
+  await page.waitForSelector('tr:has-text("held") + tr:has-text("Reason: audit")');
   await inspect(page, 'inbox');
   await press(page, 'text=Release…', 'Released the retention hold', 'done');
   await press(page, 'text=Acknowledge…', 'Acknowledged', 'only tests');

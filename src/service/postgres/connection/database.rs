@@ -7,7 +7,7 @@ use tokio::{task::JoinSet, time::timeout};
 use tracing::Span;
 
 use super::{
-    ConnectionString, Heartbeat, Session, UrlSource, WaitLog,
+    ConnectionString, Contact, Heartbeat, Session, UrlSource, WaitLog,
     endpoint::Endpoint,
     slots::{ConnectionSlot, SlotLength, Slots},
     url::Host,
@@ -30,6 +30,8 @@ pub(crate) struct Database {
     pub(crate) heartbeat: Heartbeat,
     /// Where its sessions explain their long waits. `None` if they wait silently.
     pub(crate) wait_log: Option<WaitLog>,
+    /// Shows whether a session has been opened.
+    pub(crate) contact: Contact,
     needs_slot: bool,
 }
 
@@ -40,6 +42,7 @@ impl Database {
             url: Arc::new(url.into()),
             heartbeat: Heartbeat::default(),
             wait_log: None,
+            contact: Contact::default(),
             needs_slot: true,
         }
     }
@@ -164,6 +167,7 @@ impl Database {
                  writes",
             ));
         }
+        self.contact.note();
         Ok(session)
     }
 }

@@ -1,6 +1,7 @@
 //! Turns a database URL into a session, which runs each statement with a set role and a timeout.
 
 mod citus;
+mod contact;
 mod database;
 mod deadline;
 mod endpoint;
@@ -17,6 +18,7 @@ mod url_source;
 mod wait_log;
 
 pub(crate) use self::{
-    database::Database, deadline::Heartbeat, link::wait_for_connections_to_end, session::Session,
-    slots::SlotLength, url::ConnectionString, url_source::UrlSource, wait_log::WaitLog,
+    contact::Contact, database::Database, deadline::Heartbeat, link::wait_for_connections_to_end,
+    session::Session, slots::SlotLength, url::ConnectionString, url_source::UrlSource,
+    wait_log::WaitLog,
 };

@@ -111,10 +111,34 @@ impl StepRecord {
         }
     }
 
+    /// Why the step failed. A partition that `keep_while` has kept is no failure.
+    pub(crate) fn failure(&self) -> Option<&Error> {
+        self.error()
+            .filter(|_| matches!(self.outcome, StepOutcome::Failed(_)))
+    }
+
     pub(crate) fn has_blocked_consumers(&self) -> bool {
         self.error()
             .is_some_and(|error| error.has_blocked_consumers)
     }
+}
+
+/// Returns the steps that have detached a partition which the run has then neither removed nor
+/// attached again.
+pub(crate) fn unfinished_removals(steps: &[StepRecord]) -> Vec<&Step> {
+    let mut detached: Vec<&Step> = Vec::new();
+    for StepRecord { step, outcome, .. } in steps {
+        match (&step.action, outcome) {
+            (Action::Detach(_) | Action::Finalize(_), StepOutcome::Done) => detached.push(step),
+            // The step that finds a row for `keep_while` attaches its partition again.
+            (Action::Drop(_) | Action::Keep(_), StepOutcome::Done | StepOutcome::Kept(_))
+            | (Action::Attach(_), StepOutcome::Done) => {
+                detached.retain(|earlier| earlier.table() != step.table());
+            }
+            _ => {}
+        }
+    }
+    detached
 }
 
 pub(super) fn begin_sql() -> Sql {

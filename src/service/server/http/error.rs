@@ -24,6 +24,11 @@ pub(super) struct ApiError {
     status: u16,
     /// An explanation of why this request failed.
     detail: String,
+    /// Present, and true, if a change has failed with a status of 500 or above before it has
+    /// connected to the database. Any other change with such a status may have taken effect.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    #[schema(required = false)]
+    nothing_changed: bool,
 }
 
 impl ApiError {
@@ -33,6 +38,14 @@ impl ApiError {
             title: status.canonical_reason().unwrap_or_default(),
             status: status.as_u16(),
             detail: detail.into(),
+            nothing_changed: false,
+        }
+    }
+
+    pub(super) fn without_effect(self) -> Self {
+        Self {
+            nothing_changed: true,
+            ..self
         }
     }
 

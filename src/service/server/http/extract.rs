@@ -4,6 +4,7 @@ use std::error::Error;
 
 use axum::{
     Json,
+    body::Bytes,
     extract::{
         FromRequest, FromRequestParts, Request,
         rejection::{JsonRejection, PathRejection, QueryRejection},
@@ -37,6 +38,24 @@ impl<T: RequestBody, S: Send + Sync> FromRequest<S> for Body<T> {
         let Json(body) = Json::from_request(request, state)
             .await
             .map_err(invalid_body::<T>)?;
+        Ok(Self(body))
+    }
+}
+
+/// A JSON body that a request may leave out. It needs no `Content-Type`.
+pub(super) struct OptionalBody<T>(pub(super) T);
+
+impl<T: RequestBody + Default, S: Send + Sync> FromRequest<S> for OptionalBody<T> {
+    type Rejection = ApiError;
+
+    async fn from_request(request: Request, state: &S) -> Result<Self, ApiError> {
+        let bytes = Bytes::from_request(request, state)
+            .await
+            .map_err(|rejection| invalid_body::<T>(rejection.into()))?;
+        if bytes.is_empty() {
+            return Ok(Self(T::default()));
+        }
+        let Json(body) = Json::from_bytes(&bytes).map_err(invalid_body::<T>)?;
         Ok(Self(body))
     }
 }

@@ -8,6 +8,7 @@ mod healthz;
 mod inboxes;
 mod listener;
 mod messages;
+mod no_effect;
 mod openapi;
 mod result_text;
 mod routes;

@@ -89,6 +89,13 @@ fn complete_operations(document: &mut OpenApi) {
         }
         responses.insert("default".into(), error.clone().into());
         operation.parameters.get_or_insert_default();
+
+        // utoipa can declare a body as optional only by also allowing `null`, which is refused.
+        if operation.operation_id.as_deref() == Some("start_run")
+            && let Some(RefOr::T(body)) = &mut operation.request_body
+        {
+            body.required = None;
+        }
     }
 }
 

@@ -23,12 +23,15 @@ use utoipa_axum::{
 use super::{
     access::{self, Access, Readers},
     error::ApiError,
-    for_people, healthz, inboxes, messages, openapi, runs, shutdown, unknown_input, views,
+    for_people, healthz, inboxes, messages, no_effect, openapi, runs, shutdown, unknown_input,
+    views,
 };
 use crate::service::server::managed_database::Databases;
 
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(40);
-const MAX_BODY_BYTES: usize = 16 * 1024;
+
+/// The request for a run can list thousands of partitions.
+const MAX_BODY_BYTES: usize = 1024 * 1024;
 
 /// Builds all routes. The database of `DATABASE_URL` has its web UI and API at the root. Named
 /// databases have them under `/databases/NAME/`, and the root has an overview.
@@ -187,6 +190,7 @@ fn with_access_control(
         .route("/page.css", get(views::style))
         .route("/page.js", get(views::script))
         .route("/openapi.json", get(async || document))
+        .layer(middleware::from_fn(no_effect::mark_error))
         .layer(middleware::from_fn(keep_anonymous_to_listed_routes))
         .layer(authorization)
         .fallback(async move || ApiError::not_found(not_found_detail))

@@ -12,7 +12,7 @@ use utoipa::{IntoParams, ToSchema};
 use super::{
     access::Authorized,
     error::{ApiError, ApiResult},
-    extract::{Body, Path, Query, ReasonQuery, RequestBody},
+    extract::{Body, OptionalBody, Path, Query, ReasonQuery, RequestBody},
     inboxes::Items,
     result_text::{no_content, with_text},
 };
@@ -72,17 +72,34 @@ pub(super) async fn runs(database: Authorized) -> ApiResult<Json<Items<RunRecord
     Ok(Json(Items { items }))
 }
 
+/// A request to start a maintenance run.
+#[derive(Default, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub(super) struct RunRequest {
+    /// The run removes no partition but these, even if others are due. Such a request always gets a
+    /// run of its own. If another run is in progress and does not end soon, the response is 409.
+    #[schema(value_type = Option<Vec<String>>)]
+    remove_only: Option<Vec<QualifiedName>>,
+}
+
+impl RequestBody for RunRequest {
+    const EXAMPLE: &str =
+        r#"Send no body, or JSON such as {"remove_only": ["inboxd_partitions.inbox_2027_01_31"]}"#;
+}
+
 /// Starts a maintenance run, unless one is in progress. The `Location` header points to the run.
 #[utoipa::path(
     post, path = "/v1/runs", params(ReasonQuery),
+    request_body(content = RunRequest, description = RunRequest::EXAMPLE),
     responses((status = 202, headers(("location" = String))))
 )]
 pub(super) async fn start_run(
     database: Authorized,
     Query(query): Query<ReasonQuery>,
+    OptionalBody(body): OptionalBody<RunRequest>,
 ) -> ApiResult<RunStarted> {
     let context = database.command_context(None, query.reason);
-    let id = database.runs.start_for_operator().await?;
+    let id = database.start_run(body.remove_only).await?;
     database.execute(runs::record_start(&context, id)).await?;
     Ok(RunStarted::new(&database, id))
 }
@@ -102,7 +119,7 @@ pub(super) async fn repair(
 ) -> ApiResult<RunStarted> {
     let context = database.command_context(Some(name), query.reason);
     database.execute(repair::repair(&context)).await?;
-    let id = database.runs.start_for_operator().await?;
+    let id = database.start_run(None).await?;
     Ok(RunStarted::new(&database, id))
 }
 

@@ -16,6 +16,7 @@ use super::{
     messages::{self, MessageQuery},
     runs::{self, ById, EventQuery},
 };
+use crate::clock;
 use crate::service::{
     commands::{message::check_forgettable, runs::find as find_run},
     error::ErrorKind,
@@ -77,7 +78,7 @@ pub(super) async fn message(
     Query(mut query): Query<MessageQuery>,
 ) -> ApiResult<Response> {
     query.drop_trailing_empty_values();
-    let frame = load_frame(&database).await?;
+    let frame = load_frame_for_query(&database).await?;
     let key = query.key();
     // The search below reports an invalid name.
     let inbox = query.inbox().unwrap_or_default();
@@ -127,7 +128,7 @@ async fn group_by_inbox(
 
 /// The page that lists the events of one inbox, or of all.
 pub(super) async fn history(database: Authorized, input: Input<EventQuery>) -> ApiResult<Response> {
-    let frame = load_frame(&database).await?;
+    let frame = load_frame_for_query(&database).await?;
     let page = history_page(&frame, database, input).await;
     render_page_or_error(&frame, page)
 }
@@ -150,7 +151,7 @@ async fn history_page(
 
 /// The page that shows one maintenance run.
 pub(super) async fn run(database: Authorized, input: Input<ById>) -> ApiResult<Response> {
-    let frame = load_frame(&database).await?;
+    let frame = load_frame_for_query(&database).await?;
     let page = run_page(&frame, database, input).await;
     render_page_or_error(&frame, page)
 }
@@ -189,8 +190,10 @@ pub(super) fn unanswered(path: &str, error: &ApiError) -> ApiResult<Response> {
 
 /// Collects the data that all pages share.
 async fn load_frame(database: &ManagedDatabase) -> ApiResult<Frame> {
+    let snapshot = database.snapshot().await?;
     Ok(Frame {
-        snapshot: database.snapshot().await?,
+        as_of: snapshot.observed_at.unwrap_or_else(clock::now),
+        snapshot,
         database: database.context.database.to_string(),
         is_one_of_many: database.name().is_some(),
         may_change: database.may_change,
@@ -198,6 +201,13 @@ async fn load_frame(database: &ManagedDatabase) -> ApiResult<Frame> {
             .err()
             .map(|error| error.detail_as_sentence()),
     })
+}
+
+/// The frame of a page that queries the database itself, and so is newer than the health check.
+async fn load_frame_for_query(database: &ManagedDatabase) -> ApiResult<Frame> {
+    let mut frame = load_frame(database).await?;
+    frame.as_of = clock::now();
+    Ok(frame)
 }
 
 fn render_page_or_error(frame: &Frame, page: ApiResult<impl Template>) -> ApiResult<Response> {

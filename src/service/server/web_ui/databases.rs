@@ -14,6 +14,7 @@ use super::{
     text::{DASH, number, polyline, size},
     tiles::{sum, tiles},
 };
+use crate::clock;
 use crate::service::{
     format,
     health::{Snapshot, Status},
@@ -55,8 +56,10 @@ struct SharedProblem<'a> {
 
 impl DatabasesPage {
     pub(crate) fn new(databases: &Databases, snapshots: &SnapshotsByName) -> Self {
+        let snapshot = merge_snapshots(snapshots);
         let frame = Frame {
-            snapshot: Arc::new(merge_snapshots(snapshots)),
+            as_of: snapshot.observed_at.unwrap_or_else(clock::now),
+            snapshot: Arc::new(snapshot),
             database: format::count(snapshots.len(), "database"),
             is_one_of_many: false,
             may_change: false,

@@ -9,6 +9,7 @@ use std::{cmp::Reverse, sync::Arc};
 
 use askama::Template;
 use chrono::{DateTime, Utc};
+use serde_json::json;
 use strum::VariantArray;
 
 pub(super) use self::databases::DatabasesPage;
@@ -16,7 +17,6 @@ use self::{
     text::{number, polyline, size, unquoted, url_encode},
     tiles::{Tile, tiles},
 };
-use crate::clock;
 use crate::service::{
     commands::{
         acknowledge::ACKNOWLEDGE,
@@ -47,6 +47,8 @@ const NO_INBOX: &str = "No inbox was found in this database.";
 /// The data of `layout.html`, which all views share.
 pub(super) struct Frame {
     pub(super) snapshot: Arc<Snapshot>,
+    /// When the content of the page was read.
+    pub(super) as_of: DateTime<Utc>,
     pub(super) database: String,
     pub(super) is_one_of_many: bool,
     /// Whether the page has buttons. A read token may not use them.
@@ -162,24 +164,44 @@ impl Frame {
         self.snapshot.stale && self.snapshot.problems.iter().any(Problem::is_new_database)
     }
 
-    /// Says which partitions a run would remove if somebody requested it now.
-    fn removals_of_run(&self) -> String {
-        if self.snapshot.stale && !self.is_new_database() {
-            return "Which partitions are due is unknown, because the database cannot be read."
-                .into();
+    /// The partitions that a run would remove if somebody requested it now, each with its inbox.
+    fn due_removals(&self) -> Vec<(&InboxView, &PartitionView)> {
+        if self.snapshot.stale || self.snapshot.paused.is_some() {
+            return Vec::new();
         }
-        let mut lines = String::new();
+        let mut removals = Vec::new();
         for inbox in &self.snapshot.inboxes {
+            let due = inbox.partitions.iter().filter(|it| it.is_removal_due);
+            removals.extend(due.map(|partition| (inbox, partition)));
+        }
+        removals
+    }
+
+    /// Says which partitions the button "Run maintenance" removes.
+    fn removals_of_run(&self) -> String {
+        let mut lines = String::new();
+        for (inbox, partition) in self.due_removals() {
             let keep_while = inbox.policy.as_ref().and_then(|it| it.keep_while.as_ref());
             let condition = keep_while.map_or("", |_| ", unless a row matches keep_while");
-            for partition in inbox.partitions.iter().filter(|it| it.is_removal_due) {
-                lines += &format!("\n{}{condition}", partition.table);
-            }
+            lines += &format!("\n{}{condition}", partition.table);
         }
-        if lines.is_empty() || self.snapshot.paused.is_some() {
-            return "It will remove no partition.".into();
+        if !lines.is_empty() {
+            format!(
+                "It does not wait for the schedule, and will remove these partitions now:{lines}"
+            )
+        } else if self.snapshot.stale && !self.is_new_database() {
+            "It will remove no partition, because the database cannot be read to see which are due."
+                .into()
+        } else {
+            "It will remove no partition.".into()
         }
-        format!("It does not wait for the schedule, and will remove these partitions now:{lines}")
+    }
+
+    /// The body of that button's request, which keeps the run to what its dialog says.
+    fn run_request(&self) -> String {
+        let removals = self.due_removals();
+        let tables = Vec::from_iter(removals.iter().map(|(_, partition)| &partition.table));
+        json!({ "remove_only": tables }).to_string()
     }
 
     /// The problems that affect this inbox.
@@ -199,9 +221,9 @@ impl Frame {
         self.snapshot.problems.iter().filter(is_shown).collect()
     }
 
-    /// Formats a time as `21:24`, with the date in front if it is not today.
+    /// Formats a time as `21:24`, with the date in front unless that is the day of the page.
     fn time(&self, instant: &DateTime<Utc>) -> String {
-        let now = self.snapshot.observed_at.unwrap_or_else(clock::now);
+        let now = self.as_of;
         let time = instant.format("%H:%M");
         if Day::containing(*instant) == Day::containing(now) {
             time.to_string()
@@ -218,13 +240,15 @@ impl Frame {
             .iter()
             .filter(|view| inbox.as_ref().is_none_or(|name| view.name == *name))
             .map(|view| view.key.as_slice())
+            // The key of a missing table is unknown.
+            .filter(|key| !key.is_empty())
             .collect();
         // If all inboxes have the same key, one entry remains, and the labels can name its columns.
         keys.dedup();
 
-        // Without any inbox, the form still has one field.
-        let longest_key = keys.iter().map(|key| key.len()).max().unwrap_or(1);
-        let fields = (0..longest_key)
+        // Without any known key, the form still has a field for each value, and at least one.
+        let longest_key = keys.iter().map(|key| key.len()).max();
+        let fields = (0..longest_key.unwrap_or(values.len().max(1)))
             .map(|index| Field {
                 label: field_label(&keys, index),
                 value: values.get(index).cloned().unwrap_or_default(),

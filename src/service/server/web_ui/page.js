@@ -2,11 +2,12 @@
 // also words what each command does and what it has done.
 //
 // A view is refreshed if it has an element with data-live. Otherwise only its header is, which has
-// the health status. A button has these attributes:
+// the health status, and the time there stays that of the view. A button has these attributes:
 //   data-request  the method and the path
 //   data-title    the heading of the dialog that asks for a reason
 //   data-effect   the text of that dialog
-//   data-outlook  what the command would do at present, which the open dialog keeps up to date
+//   data-outlook  what the command would do at present
+//   data-body     the body of the request, which keeps the command to that outlook
 //   data-subject  what the command applies to, unless that is the whole database
 //   data-hours    the dialog also asks for a duration
 //   data-obstacle why the end of that duration cannot be determined
@@ -45,7 +46,7 @@ async function call(url, request) {
 
   const problem = await response?.json().catch(() => undefined);
   const error = new Error(problem?.detail ?? NO_ANSWER);
-  error.isRefusal = response?.status < 500;
+  error.hasNoEffect = response?.status < 500 || problem?.nothing_changed;
   throw error;
 }
 
@@ -58,8 +59,8 @@ async function refresh(part = '#state', path = '') {
   let outage = '';
   if (page.getElementById('state')) {
     document.title = page.title;
+    if (part === 'header') page.getElementById('age').replaceWith(byId('age').cloneNode(true));
     keepingInput(() => update(document.querySelector(part), page.querySelector(part)));
-    showOutlook();
   } else {
     const cause = page.getElementById('refusal')?.textContent ?? NO_ANSWER;
     outage = `This page shows the last known state. ${cause}`;
@@ -102,38 +103,38 @@ function successorOf(old) {
   );
 }
 
-function showOutlook() {
-  const text = byId(dialog.dataset.button)?.dataset.outlook ?? '';
-  if (byId('outlook').textContent !== text) byId('outlook').textContent = text;
-}
-
 // Asks for a reason in a dialog. Returns it with any request body, or undefined if there is no
-// request to send.
+// request to send. The open dialog never changes, so that the user confirms what they have read.
 async function confirmWithReason(button) {
   const form = dialog.querySelector('form');
   const hasHours = 'hours' in button.dataset;
+  const { outlook, body } = button.dataset;
   form.reset();
   byId('question').textContent = button.dataset.title;
   byId('subject').textContent = button.dataset.subject ?? '';
   byId('effect').textContent = button.dataset.effect;
+  byId('outlook').textContent = outlook ?? '';
   byId('confirm').textContent = button.textContent.replace('…', '');
   byId('hours').hidden = !hasHours;
-  dialog.dataset.button = button.id;
-  showOutlook();
 
   dialog.returnValue = '';
   dialog.showModal();
+  // The field for the reason is at the end, so its focus would scroll past a long text.
+  if (dialog.scrollHeight > dialog.clientHeight) {
+    byId('question').focus();
+    dialog.scrollTop = 0;
+  }
   await new Promise((resolve) => dialog.addEventListener('close', resolve, { once: true }));
   if (dialog.returnValue !== 'confirm') return;
 
   const { hours, reason } = Object.fromEntries(new FormData(form));
-  if (!hasHours) return { reason };
+  if (!hasHours) return { reason, body };
 
   // Count the pause from the database's present time, because the browser's clock may be wrong.
   await refresh();
   const { obstacle } = byId(button.id)?.dataset ?? {};
   if (obstacle) return show(`${obstacle}.\nNothing has changed.`);
-  const until = new Date(Date.parse(byId('age').dateTime) + hours * HOUR_MS);
+  const until = new Date(Date.parse(byId('age').dataset.checked) + hours * HOUR_MS);
   return { reason, body: JSON.stringify({ until }) };
 }
 
@@ -160,7 +161,7 @@ async function send(request, { reason, body }) {
     return await (run ? resultOfRun(run) : response.text());
   } catch (error) {
     const outcome =
-      error.isRefusal && !response
+      error.hasNoEffect && !response
         ? 'Nothing has changed.'
         : 'The change may have taken effect, in whole or in part.';
     return `The request failed: ${error.message}\n${outcome}`;
