@@ -6,20 +6,20 @@ use std::{collections::BTreeMap, fmt, iter::zip};
 
 use chrono::{DateTime, Utc};
 use serde::Serialize;
-use uuid::{Uuid, fmt::Hyphenated};
+use uuid::{Uuid, Version, fmt::Hyphenated};
 
 use super::wording::Description;
 use crate::consumer::MessageId;
 use crate::service::{
     error::{Error, ErrorKind, Result},
     format,
-    inbox::{Bound, Inbox, Partition, PartitionBy, QualifiedName, Stage, time_of_uuid},
+    inbox::{Bound, Defect, Inbox, Partition, PartitionBy, QualifiedName, Stage, time_of_uuid},
     postgres::{
         Event, EventKind, Session,
         messages::{self, Message, SavedCopy},
         retries,
     },
-    run::{Context, command::Command},
+    run::{Context, Observation, command::Command},
 };
 
 pub(crate) const FORGET: Description = Description {
@@ -187,6 +187,10 @@ async fn search_inboxes(
 ) -> Result<Vec<Found>> {
     let observation = context.observe(session).await?;
     let now = observation.now;
+    let unsearched = explain_unusable_tables(&observation);
+    if unsearched.is_empty() {
+        observation.require_inbox(&context.scope)?;
+    }
     let inboxes = match context.scope.only {
         Some(_) => vec![observation.only_inbox(&context.scope)?],
         None => observation.inboxes,
@@ -230,8 +234,10 @@ async fn search_inboxes(
     });
     if !fits_a_key {
         let text = Vec::from_iter(mismatches).join(". The ");
-        return Err(Error::invalid(format!("the {text}")));
+        let sentences = [vec![format!("the {text}")], unsearched].concat();
+        return Err(Error::invalid(sentences.join(". ")));
     }
+    caveats.extend(unsearched);
     caveats.extend(mismatches.map(|mismatch| format!("Note that the {mismatch}")));
     let mut sentences = vec![
         if caveats.is_empty() {
@@ -250,6 +256,15 @@ async fn search_inboxes(
     Err(Error::not_found(sentences.join(". ")))
 }
 
+/// Names each table that should be an inbox and cannot be searched, because it is missing or unfit.
+fn explain_unusable_tables(observation: &Observation) -> Vec<String> {
+    let tables = observation.unusable_tables.iter();
+    tables
+        .filter(|it| !matches!(it.defect, Defect::Lookalike(_)))
+        .map(|it| format!("The search has left out {}: {}", it.name, it.defect))
+        .collect()
+}
+
 /// Says how far back inboxes remember, because an expired message looks like an unknown one.
 fn describe_memory(inboxes: &[QualifiedName], from: Bound) -> String {
     let inboxes = format::list(inboxes);
@@ -264,14 +279,14 @@ fn describe_memory(inboxes: &[QualifiedName], from: Bound) -> String {
 
 /// Names the detached and the lost partitions that could have the message. `None` if there is none.
 fn explain_losses(inbox: &Inbox, values: &[String], now: DateTime<Utc>) -> Option<String> {
-    let generated_at = time_in_id(inbox, values);
+    let generated_at = partitioning_id(inbox, values).and_then(time_of_uuid);
     let lost = inbox.lost(now);
     let lost: Vec<_> = lost
         .filter(|it| generated_at.is_none_or(|time| it.range.contains(time)))
         .map(|it| match it.stage {
             Stage::Detaching(_) | Stage::Detached(_) => format!("{} (detached)", it.name),
-            Stage::Attached => format!("{} (truncated)", it.name),
-            Stage::Gone => format!("{} (lost)", it.name),
+            // An attached partition was truncated, or replaces one that was dropped.
+            Stage::Attached | Stage::Gone => format!("{} (lost)", it.name),
         })
         .collect();
     (!lost.is_empty()).then(|| {
@@ -284,17 +299,22 @@ fn explain_losses(inbox: &Inbox, values: &[String], now: DateTime<Utc>) -> Optio
     })
 }
 
-/// The time that chooses the message's partition. `None` unless this is a UUIDv7 inbox.
-fn time_in_id(inbox: &Inbox, values: &[String]) -> Option<DateTime<Utc>> {
+/// The id that chooses the message's partition. `None` unless this is a UUIDv7 inbox.
+fn partitioning_id(inbox: &Inbox, values: &[String]) -> Option<Uuid> {
     let id_column = inbox.parent.range_column.as_ref()?;
     let mut pairs = inbox.key.columns.iter().zip(values);
     let (_, id) = pairs.find(|(column, _)| column.name == *id_column)?;
-    time_of_uuid(id.trim().parse().ok()?)
+    id.trim().parse().ok()
 }
 
 /// Says that a UUIDv7 inbox has no partition for this key. `None` if the inbox would accept it.
 fn explain_rejection(inbox: &Inbox, values: &[String]) -> Option<String> {
-    let generated_at = time_in_id(inbox, values)?;
+    let id = partitioning_id(inbox, values)?;
+    // PostgreSQL chooses the partition by the first bits of any UUID, even if they are no time.
+    let generated_at = time_of_uuid(id)?;
+    if inbox.accepts_messages(generated_at) {
+        return None;
+    }
 
     // A default partition has no bounds to compare, but its constraints may reject the id.
     let verb = if inbox.parent.default_partition().is_some() {
@@ -302,14 +322,16 @@ fn explain_rejection(inbox: &Inbox, values: &[String]) -> Option<String> {
     } else {
         "would"
     };
-    (!inbox.accepts_messages(generated_at)).then(|| {
-        format!(
-            "Its insert into {} {verb} fail, because there is no partition for the time in its \
-             id, {}. See docs/uuidv7.md",
-            inbox.name(),
-            format::timestamp(generated_at)
-        )
-    })
+    let cause = if id.get_version() == Some(Version::SortRand) {
+        let time = format::timestamp(generated_at);
+        format!("there is no partition for the time in its id, {time}")
+    } else {
+        "its id is not a UUIDv7, and fits no partition".into()
+    };
+    Some(format!(
+        "Its insert into {} {verb} fail, because {cause}. See docs/uuidv7.md",
+        inbox.name()
+    ))
 }
 
 /// Names the inbox's key, and says why the values do not fit it. It quotes none, as one may be a

@@ -15,7 +15,7 @@ use super::{
 };
 use crate::service::{
     error::Result,
-    inbox::{Inbox, QualifiedName, SavedRows},
+    inbox::{Column, Inbox, QualifiedName, SavedRows},
 };
 
 /// Longer values are hidden, because they may be payloads that a read-only token must not see.
@@ -34,7 +34,8 @@ pub(crate) struct Message {
     /// The columns of the message's row, except those in `hidden`. Numbers have all their digits.
     #[schema(value_type = BTreeMap<String, Value>)]
     pub(crate) row: BTreeMap<String, Box<RawValue>>,
-    /// The names of the JSON, XML and binary columns, and of those with a long value.
+    /// The names of the columns with a long value, and of the JSON, XML and binary columns that are
+    /// not null.
     #[serde(default)]
     pub(crate) hidden: Vec<String>,
     /// Says so if the message was found under the hash of the given id. Otherwise `null`.
@@ -60,13 +61,8 @@ pub(crate) async fn find(
     inbox: &Inbox,
     key_texts: &[String],
 ) -> Result<Vec<Message>> {
-    let shown: Vec<Sql> = inbox
-        .parent
-        .columns
-        .iter()
-        .filter(|column| !PAYLOAD_TYPES.contains(&column.base_type.name.as_str()))
-        .map(|column| sql!("stored.{name}", name = column.name))
-        .collect();
+    let columns = &inbox.parent.columns;
+    let shown: Vec<Sql> = columns.iter().map(value_or_presence_sql).collect();
     let values = key_sql::literals(&inbox.key, key_texts);
 
     let query = sql!(
@@ -88,10 +84,33 @@ pub(crate) async fn find(
     let role = Role::owner_or_login(&inbox.parent.owner);
     let mut messages: Vec<Message> = session.fetch_value(&role, query).await?;
     for message in &mut messages {
-        let names = inbox.parent.columns.iter().map(|it| it.name.0.clone());
+        let is_hidden = |name: &str| columns.iter().any(|it| it.name.0 == name && is_payload(it));
+        let row = &mut message.row;
+        row.retain(|name, value| !is_hidden(name) || value.get() == "null");
+        let names = columns.iter().map(|it| it.name.0.clone());
         message.hidden = names.filter(|it| !message.row.contains_key(it)).collect();
     }
     Ok(messages)
+}
+
+fn is_payload(column: &Column) -> bool {
+    PAYLOAD_TYPES.contains(&column.base_type.name.as_str())
+}
+
+/// Selects a column of the row `stored`. For a payload, it selects `true`, or null if that is null
+/// in SQL or in JSON.
+fn value_or_presence_sql(column: &Column) -> Sql {
+    let name = &column.name;
+    if !is_payload(column) {
+        sql!("stored.{name}", name)
+    } else if column.base_type.name.starts_with("json") {
+        sql!(
+            "nullif(stored.{name}::text <> 'null', false) as {name}",
+            name
+        )
+    } else {
+        sql!("nullif(stored.{name} is not null, false) as {name}", name)
+    }
 }
 
 /// Returns the expression for the name of the partition that contains the row `stored`.

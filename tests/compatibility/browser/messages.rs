@@ -3,7 +3,7 @@
 use super::run_browser;
 use crate::support::{
     Service,
-    scenario::{FIRST_PARTITION, Scenario, message_id},
+    scenario::{FIRST_PARTITION, Scenario, UUIDV7, later_message_id, message_id},
 };
 
 /// Searches in each interface. Returns the texts of the command line, the API and the web UI.
@@ -41,6 +41,53 @@ async fn a_search_names_the_partition_that_is_detached_or_lost() {
 }
 
 #[tokio::test]
+async fn a_partition_that_was_dropped_and_created_again_is_called_lost() {
+    let scenario = Scenario::inbox().await;
+    let accident = format!("drop table {FIRST_PARTITION}");
+    scenario.app.execute(&accident).await;
+    let service = scenario.serve().await;
+    assert!(scenario.is_attached(FIRST_PARTITION).await);
+
+    for text in search(&scenario, &service, &message_id(1).to_string()).await {
+        let partition = format!("{FIRST_PARTITION} (lost)");
+        assert!(text.contains(&partition), "{text}");
+    }
+}
+
+#[tokio::test]
+async fn a_search_names_the_inbox_whose_table_is_missing() {
+    let scenario = Scenario::inbox().await;
+    scenario.ok(&["init", "--inbox=orders"]).await;
+    let service = scenario.serve().await;
+
+    // At first, another inbox is left.
+    for table in ["inbox", "orders"] {
+        scenario.app.execute(&format!("drop table {table}")).await;
+        let dropped_at = scenario.server.clock.now();
+        service.status_after("/observed_at", dropped_at).await;
+        for text in search(&scenario, &service, &message_id(1).to_string()).await {
+            let missing = format!("public.{table}: the table does not exist");
+            assert!(text.contains(&missing), "{text}");
+            assert!(!text.contains("will be processed"), "{text}");
+        }
+    }
+}
+
+#[tokio::test]
+async fn only_a_uuidv7_is_said_to_have_a_time() {
+    let scenario = Scenario::inbox_with(&[UUIDV7]).await;
+    let service = scenario.serve().await;
+
+    for text in search(&scenario, &service, "9b2f6c1e-5d3a-4f7b-8c90-1a2b3c4d5e6f").await {
+        assert!(text.contains("because its id is not a UUIDv7"), "{text}");
+        assert!(!text.contains("the time in its id"), "{text}");
+    }
+    let future = later_message_id(100, 1).to_string();
+    let printed = scenario.inboxd(&["message", &future]).run().await;
+    printed.fails(1, "no partition for the time in its id, 2027-06-09");
+}
+
+#[tokio::test]
 async fn a_malformed_id_gets_one_sentence_for_each_kind_of_key() {
     let scenario = Scenario::inbox().await;
     scenario.ok(&["init", "--inbox=orders"]).await;
@@ -68,7 +115,9 @@ async fn each_column_of_a_message_is_shown_exactly_or_marked_as_hidden() {
     let scenario = Scenario::inbox().await;
     let columns = format!(
         r#"alter table inbox add amount numeric default {AMOUNT},
-           add body text default repeat('secret', 20), add payload jsonb default '["secret"]'"#
+           add body text default repeat('secret', 20), add payload jsonb default '["secret"]',
+           add absent jsonb, add nothing json default 'null', add no_bytes bytea,
+           add bytes bytea default 'null', add document json default 'true'"#
     );
     scenario.app.execute(&columns).await;
     let service = scenario.serve().await;
@@ -80,7 +129,7 @@ async fn each_column_of_a_message_is_shown_exactly_or_marked_as_hidden() {
         assert!(text.contains(AMOUNT) && !text.contains("secret"), "{text}");
     }
     assert!(
-        answered.contains(r#""hidden":["body","payload"]"#),
+        answered.contains(r#""hidden":["body","payload","bytes","document"]"#),
         "{answered}"
     );
     for column in ["body", "payload"] {
@@ -89,5 +138,9 @@ async fn each_column_of_a_message_is_shown_exactly_or_marked_as_hidden() {
             "{printed}"
         );
         assert!(shown.contains(&format!("{column} (not shown")), "{shown}");
+    }
+    for column in ["absent", "nothing", "no_bytes"] {
+        assert!(printed.contains(&format!("{column}: null")), "{printed}");
+        assert!(shown.contains(&format!("{column} –")), "{shown}");
     }
 }
