@@ -49,10 +49,8 @@ impl RunReport {
             }
         }
         for step in unfinished_removals(&run.steps) {
-            lines.push(format!(
-                "Detached {}. Its rows are no longer in the inbox, but the table still exists.",
-                step.table()
-            ));
+            let table = step.table();
+            lines.push(format!("Detached {table}, but did not finish its removal."));
         }
         lines.join("\n")
     }

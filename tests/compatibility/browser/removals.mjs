@@ -45,7 +45,7 @@ await test('the result and the history name a failed drop and the detached parti
   sql('create view report as table inbox_2027_03_01');
   await press(page, '#run', 'FAILED', 'a test');
   const result = await page.textContent('#message');
-  assert.match(result, /Detached \w+\.inbox_2027_03_01\. /);
+  assert.match(result, /Detached \w+\.inbox_2027_03_01, but did not finish/);
   assert.match(result, /drop \w+\.inbox_2027_03_01: FAILED: .*view public\.report depends/);
   await inspect(page, 'failed-step');
 
