@@ -8,7 +8,9 @@ with sequence as materialized (
     coalesce(pg_sequence_last_value(seqrelid)::numeric + seqincrement, {first_value}) as near,
     greatest(seqmin, -{largest_id}::numeric) as lowest, least(seqmax, {largest_id}) as highest
   from pg_sequence
-  where seqrelid = {sequence} and not seqcycle and has_sequence_privilege(seqrelid, 'select, usage')
+  where seqrelid = {sequence} and has_sequence_privilege(seqrelid, 'select, usage')
+    -- A short cycle is meant to repeat its values.
+    and (not seqcycle or seqmax::numeric - seqmin > 1e9)
 ),
 ahead as materialized (
   select step, near, halfway,

@@ -91,6 +91,7 @@ async fn a_sequence_that_is_behind_is_refused_with_a_remedy_that_leaves_it_usabl
         ("cache 1", called, "99000000", Some(99_000_001)),
         ("cache 1", unused, "1", Some(2)),
         ("cache 1", unused, "1, 2, 200", Some(201)),
+        ("cycle", unused, "1, 2", Some(3)),
         ("cache 1", restarted, "1, 201", Some(202)),
         ("increment -1", called, "-3, -2147483648", Some(-4)),
         ("increment 50", called, "2, 51, 141", Some(201)),
