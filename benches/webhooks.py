@@ -24,7 +24,7 @@ from tables import Inboxd, NightlyDelete, Table
 GUIDE = (ROOT / "docs/webhooks.md").read_text()
 PAYLOAD = json.dumps({"type": "invoice.paid", "data": "x" * 1166})  # 1,200 bytes
 
-# So many events always wait, so that each claim finds one.
+# So many events wait. A claim finds none only if the others finish them all after its snapshot.
 BACKLOG = 100
 
 # The WAL is measured over the events between two checkpoints. In a longer turn, the small index of
@@ -60,7 +60,7 @@ class Statements:
         return "\n".join([
             r"\set id random(1, 9000000000000000000)",
             self.receive.replace("$1", ":id").replace("$2", ":payload"),
-            self.claim.replace(";", r" \gset"),
+            self.claim.replace(";", r" \aset"),
             self.finish.replace("$1", ":event_id")])
 
     def fill(self, events: int) -> str:
@@ -179,7 +179,7 @@ class Bench:
         script.write_text(design.statements.script())
         each = max(events // clients, 1)
         command = [self.server.programs / "pgbench", "-n", f"-M{protocol}", f"-c{clients}", "-j2",
-                   f"-t{each}", f"-Dpayload={PAYLOAD}", "-f", script]
+                   f"-t{each}", f"-Dpayload={PAYLOAD}", "-Devent_id=none", "-f", script]
         with self.cost_of(each * clients) as cost:
             pgbench = self.server.spawn(command, design.table, text=True, stdout=subprocess.PIPE,
                                         stderr=self.server.log)
@@ -187,7 +187,7 @@ class Bench:
             wait(pgbench)
         waiting = self.server.sql(f"select count(*) from {design.statements.waiting}",
                                   table=design.table)
-        assert int(waiting) == BACKLOG, f"{design.table.name}: {waiting} events are waiting"
+        assert BACKLOG <= int(waiting) < 2 * BACKLOG, f"{design.table.name}: {waiting} events wait"
         return float(re.findall(r"tps = ([\d.]+)", output)[0]), cost
 
     def clean(self, design: Design) -> Cost:
