@@ -90,6 +90,7 @@ evaluated (class, id, part) as (
     union all
     select 'pg_trigger'::regclass, oid, 0 from pg_trigger
     where tgrelid = (select oid from source) and tgtype & 5 = 4  -- statement, insert
+      and tgname !~ '^inboxd_'
     union all
     -- A generated column has its type, and in PostgreSQL 14 also the functions of its expression.
     select generated.* from pg_attrdef
@@ -131,6 +132,7 @@ bare_name (function, name) as materialized (
   select distinct oid, lower(word[1])::name
   from called, regexp_matches(prosrc, '(?<![.\w''])(?<!\.")\w+(?![.\w])', 'g') as word
   where probin is null and coalesce(proconfig::text, '') !~ 'search_path'
+    and lower(word[1]) <> all (coalesce(proargnames, array[]::text[]))
 ),
 -- The search_path to suggest for them: the table's schema, their own, and the default path.
 usual_schema (oid, position) as (

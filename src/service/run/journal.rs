@@ -13,9 +13,9 @@ use crate::service::{
 pub(super) struct Journal {
     /// The id of the run's row, or why that row could not be inserted.
     pub(super) id: Result<i64>,
-    /// Whether a failure deserves an event even if no step succeeds. One that the service merely
-    /// meets again does not, because its retries would fill the history.
-    pub(super) has_failure_to_report: bool,
+    /// The failed steps that the run's event names. A failure that the service merely meets again
+    /// is not among them, because its retries would fill the history.
+    pub(super) failures_to_report: Vec<Step>,
     audit: Audit,
     done: Vec<DoneStep>,
     unwritten_events: Vec<Event>,
@@ -32,7 +32,7 @@ impl Journal {
         };
         Ok(Self {
             id,
-            has_failure_to_report: false,
+            failures_to_report: Vec::new(),
             audit,
             done: Vec::new(),
             unwritten_events: Vec::new(),
@@ -76,10 +76,8 @@ impl Journal {
             };
             self.id = Ok(id);
 
-            if !self.done.is_empty() || self.has_failure_to_report {
-                self.unwritten_events
-                    .extend(record::run_event(id, &self.done, steps));
-            }
+            let event = record::run_event(id, &self.done, &self.failures_to_report, steps);
+            self.unwritten_events.extend(event);
             let error = error.or(self.write_events(session).await.err());
             let mut store = Store::open(session).await?;
             let record = store.finish_run(id, steps, error.as_ref()).await?;

@@ -518,8 +518,9 @@ impl Run {
                 let now = catalog::server_state(&mut self.session).await?.now;
                 let last_run = &self.steps_of_last_run;
                 retry = backoff::retry_after_failure(&step, inbox, &error, took, last_run, now);
-                self.journal.has_failure_to_report |=
-                    self.started_by.is_manual() || find_failure(last_run, &step).is_none();
+                if self.started_by.is_manual() || find_failure(last_run, &step).is_none() {
+                    self.journal.failures_to_report.push(step.clone());
+                }
                 StepOutcome::Failed(error)
             }
         };

@@ -36,15 +36,25 @@ pub(crate) fn step_event(step: &Step, history: History) -> Option<Event> {
 }
 
 /// The history event that sums up a run, as in `Maintenance run 7: created …; could not drop …`.
-/// Its detail has the error of each failed step. `None` if no step is done or has failed.
-pub(super) fn run_event(id: i64, done: &[DoneStep], steps: &[StepRecord]) -> Option<Event> {
+/// Its detail has the error of each step in `failed`. `None` if no step is done or has failed.
+pub(super) fn run_event(
+    id: i64,
+    done: &[DoneStep],
+    failed: &[Step],
+    steps: &[StepRecord],
+) -> Option<Event> {
+    if done.is_empty() && failed.is_empty() {
+        return None;
+    }
     let mut outcomes = summarized_steps(done);
     let detached = runs::unfinished_removals(steps).into_iter();
     outcomes.extend(detached.map(|step| ("detached".into(), step)));
 
     let mut errors = Vec::new();
     for record in steps {
-        if let Some(error) = record.failure() {
+        if let Some(error) = record.failure()
+            && failed.iter().any(|it| it.belongs_with(&record.step))
+        {
             let step = &record.step;
             outcomes.push((format!("could not {}", step.action.verb()), step));
             errors.push(format!("Could not {step}: {error}"));

@@ -7,8 +7,9 @@ import { once } from 'node:events';
 
 const [address, readToken, adminToken] = process.argv.slice(2);
 
-// The server chooses a free display, and ends when the browser has left it.
-const xServer = spawn('Xvfb', ['-displayfd', '1', '-nolisten', 'tcp', '-terminate']);
+// The server chooses a free display.
+const xServer = spawn('Xvfb', ['-displayfd', '1', '-nolisten', 'tcp']);
+process.on('exit', () => xServer.kill());
 const [display] = await once(xServer.stdout, 'data');
 process.env.DISPLAY = `:${Number(display)}`;
 process.env.WINDOW = 'yes';
@@ -21,8 +22,10 @@ async function loading(page, action) {
 const hasPrompt = async (page) => (await page.innerText('body')) === '';
 // Playwright reports a navigation that ends at a prompt as an error.
 const visit = (page) => loading(page, () => page.goto(address).catch(() => {}));
-const type = (page, keys) => loading(page, () => execFileSync('xdotool', ['type', '--', keys]));
-const cancel = (page) => loading(page, () => execFileSync('xdotool', ['key', 'Escape']));
+// Nothing shows when the prompt has got the focus.
+const xdotool = (...command) => execFileSync('xdotool', ['sleep', '2', ...command]);
+const type = (page, keys) => loading(page, () => xdotool('type', '--', keys));
+const cancel = (page) => loading(page, () => xdotool('key', 'Escape'));
 
 try {
   const page = await browser.newPage();

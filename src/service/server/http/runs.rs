@@ -76,8 +76,8 @@ pub(super) async fn runs(database: Authorized) -> ApiResult<Json<Items<RunRecord
 #[derive(Default, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub(super) struct RunRequest {
-    /// The run removes no partition but these, even if others are due. Such a request always gets a
-    /// run of its own. If another run is in progress and does not end soon, the response is 409.
+    /// The run removes no partition but these, even if others are due. Such a request never joins
+    /// another run. If one is in progress and does not end soon, the response is 409.
     #[schema(value_type = Option<Vec<String>>)]
     remove_only: Option<Vec<QualifiedName>>,
 }

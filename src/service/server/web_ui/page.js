@@ -59,7 +59,10 @@ async function refresh(part = '#state', path = '') {
   let outage = '';
   if (page.getElementById('state')) {
     document.title = page.title;
-    if (part === 'header') page.getElementById('age').replaceWith(byId('age').cloneNode(true));
+    if (part === 'header') {
+      const { dateTime, textContent } = byId('age');
+      Object.assign(page.getElementById('age'), { dateTime, textContent });
+    }
     keepingInput(() => update(document.querySelector(part), page.querySelector(part)));
   } else {
     const cause = page.getElementById('refusal')?.textContent ?? NO_ANSWER;
