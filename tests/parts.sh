@@ -6,23 +6,18 @@
 weekly_compatibility_tests=(
     orms:: packages:: debezium:: redis:: growth::
     http_checkers::no_request_causes_a_fault http_checkers::the_api_for_many_databases
+    browser::the_password_prompt
 )
 
-# The slow tests that CI leaves out. These names do not affect the quick tests.
-weekly_slow_tests=(
-    # They measure sizes and costs, and most need many rows.
-    adopt::forecast
-    guard::filter::{a_held_partition,a_tenfold_backfill,the_filter_,with_}
-    no_bucket_overflows_after_the_retention_goes_from_a_week_to_ten_years
-    operations::{connection_slots,costs,wraparound}::
-    # They try further cases of a rule that CI checks with others.
-    adopt::{undo,undo_compares,undo_twin,watch}::
-    adopt::under_load::partitions_
-    health::sabotage::harm_to_{a_uuidv7_inbox,roles,the_parent}
-    operations::{renames,secrets,upgrades}::
-    uniqueness::differential::generated_tables
-    # They check how migrations, maintenance tools and logical replication treat an inbox.
-    neighbours::{maintenance_tools,migrations_,partition_properties::,replication::}
+# The slow tests that CI runs: those that come closest to the three promises. The others are weekly.
+# These names do not affect the quick tests.
+slow_tests_of_ci=(
+    # A message is processed once.
+    proof:: uniqueness::{absence,attachments,by_hand,forty_days,model}:: consumer::storm::
+    # Inserts do not wait, and nothing is removed that should stay.
+    guard::locks:: adopt::under_load::ordinary_tables operations::keeping_data::
+    # The health status is true.
+    health::alarms::
 )
 
 everything=(--locked --all-features)
