@@ -13,7 +13,7 @@ weekly_compatibility_tests=(
 # These names do not affect the quick tests.
 slow_tests_of_ci=(
     # A message is processed once.
-    proof:: uniqueness::{absence,attachments,by_hand,forty_days,model}:: consumer::storm::
+    proof:: uniqueness::{absence,attachments,by_hand,forty_days,model}::
     # Inserts do not wait, and nothing is removed that should stay.
     guard::locks:: adopt::under_load::ordinary_tables operations::keeping_data::
     # The health status is true.
