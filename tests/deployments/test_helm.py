@@ -239,6 +239,10 @@ class Helm(DeploymentTest):
             others = {"runAsNonRoot": True, "seccompProfile": {"type": "RuntimeDefault"}}
             self.assertEqual(pod["securityContext"], ids | others)
 
+        without_others = [f"--set=podSecurityContext.{key}=null" for key in others]
+        pod = pod_of(self.render(*without_others)["Job", "inboxd-init"])
+        self.assertEqual(pod["securityContext"], {"runAsUser": 65532, "fsGroup": 65532})
+
     def test_an_update_adds_no_replica(self):
         strategy = self.render()["Deployment", "inboxd"]["spec"]["strategy"]
         self.assertEqual(strategy["rollingUpdate"], {"maxSurge": 0, "maxUnavailable": 1})

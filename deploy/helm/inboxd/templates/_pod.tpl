@@ -15,7 +15,7 @@ Helm 4.2 ignores a null with which a parent chart tries to remove a default. */}
 {{- range $key := list "runAsUser" "fsGroup" }}
 {{- if and $context (hasKey $context $key) }}
 {{- if kindIs "invalid" (index $context $key) }}{{ $context = omit $context $key }}{{ end }}
-{{- else if and $context (not $isOpenShift) }}
+{{- else if and (kindIs "map" $context) (not $isOpenShift) }}
 {{- $context = set (deepCopy $context) $key 65532 }}
 {{- end }}
 {{- end }}
