@@ -400,9 +400,14 @@ impl Run {
     }
 
     /// The record of a step that was not tried, if it needs one. The step's last failure is carried
-    /// over, so that its warning lasts until the next attempt.
+    /// over, so that its warning lasts until the next attempt, unless this run has got further.
     fn record_of_skipped(&self, step: Step, reason: &Reason) -> Option<StepRecord> {
-        let last_failure = find_failure(&self.steps_of_last_run, &step).cloned();
+        let is_progress = |record: &StepRecord| {
+            matches!(record.outcome, StepOutcome::Done) && record.step.belongs_with(&step)
+        };
+        let last_failure = find_failure(&self.steps_of_last_run, &step)
+            .filter(|_| !self.steps.iter().any(is_progress))
+            .cloned();
         match reason {
             Reason::LeftToScheduledRun | Reason::NotConfirmed => last_failure,
             Reason::StandbyIsBusy => last_failure.or(Some(StepRecord {

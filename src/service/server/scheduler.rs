@@ -72,6 +72,8 @@ impl Request {
 struct Progress {
     /// The id of the run in progress, if it has a row in `inboxd.runs`.
     running: Option<i64>,
+    /// Whether that run may remove only the partitions on a list.
+    is_limited: bool,
     last_error: Option<Error>,
     unrecorded_run: Option<UnrecordedRun>,
 }
@@ -173,7 +175,9 @@ impl Scheduler {
             Ok(run) => {
                 let no_record = "the maintenance run has started, but cannot be recorded";
                 let id = run.id().map_err(|error| error.context(no_record));
-                self.runs.note_beginning(id.as_ref().ok().copied());
+                let is_limited = run.remove_only.is_some();
+                self.runs
+                    .note_beginning(id.as_ref().ok().copied(), is_limited);
                 answer_operators(requests, &id);
                 let finished = finish_in_own_task(run).await;
                 finished.map_err(|error| unrecorded(error, true))
@@ -201,26 +205,37 @@ impl Runs {
     /// Starts a run for an operator, unless one is in progress, and returns the run's id. An
     /// operator's run also retries failed steps whose backoff has not ended.
     ///
-    /// A run in progress is not bound by `remove_only`, so such a request cannot join it.
+    /// A run in progress is not bound by `remove_only`, so such a request cannot join it. If any
+    /// other request joins a run that has such a list, a further run makes the remaining removals.
     pub(super) async fn start_for_operator(
         &self,
         remove_only: Option<Vec<QualifiedName>>,
         contact: Contact,
     ) -> Result<i64> {
-        let running = self.progress.borrow().running;
-        match (running, &remove_only) {
-            (Some(id), None) => return Ok(id),
-            (Some(id), Some(_)) => self.wait_for_end_of(id).await?,
-            (None, _) => {}
-        }
-
         let (sender, begun) = oneshot::channel();
-        self.send(Request {
+        let request = Request {
             remove_only,
             contact,
             begun: Some(sender),
             ..Request::default()
-        });
+        };
+        let Progress {
+            running,
+            is_limited,
+            ..
+        } = *self.progress.borrow();
+        match (running, &request.remove_only) {
+            (Some(id), None) => {
+                if is_limited {
+                    self.send(request);
+                }
+                return Ok(id);
+            }
+            (Some(id), Some(_)) => self.wait_for_end_of(id).await?,
+            (None, _) => {}
+        }
+
+        self.send(request);
         // The scheduler drops a request without an answer only at shutdown.
         begun.await.unwrap_or_else(|_| Err(Error::shutting_down()))
     }
@@ -271,9 +286,10 @@ impl Runs {
         let _ = self.requests.send(request);
     }
 
-    fn note_beginning(&self, id: Option<i64>) {
+    fn note_beginning(&self, id: Option<i64>, is_limited: bool) {
         self.progress.send_if_modified(|progress| {
             progress.running = id;
+            progress.is_limited = is_limited;
             // Runs can begin again. Whether they can be recorded shows only at the end of this one.
             progress.unrecorded_run.take_if(|run| !run.has_begun);
             // Do not wake the callers of `next_end`: the run has only begun.
@@ -292,6 +308,7 @@ impl Runs {
         }
         self.progress.send_replace(Progress {
             running: None,
+            is_limited: false,
             last_error: error,
             unrecorded_run,
         });

@@ -1,7 +1,7 @@
 //! A request for a run can limit its removals, and a failed change says whether it had no effect.
 
 use super::*;
-use crate::support::scenario::{FIRST_PARTITION, Scenario};
+use crate::support::scenario::{FIRST_PARTITION, Scenario, commit};
 
 const RUN_LOCK: i64 = 0x696e_626f_7864;
 
@@ -26,8 +26,6 @@ async fn a_run_keeps_to_its_list_of_removals_although_a_pause_ends_while_it_wait
         request.send().await.unwrap()
     };
     let started = request_listed().await;
-    let joined = service.send("POST", "/v1/runs").await;
-    assert_eq!(location(&joined), location(&started));
     let refusal = json(request_listed().await).await;
     assert_eq!(refusal["type"], "urn:inboxd:in-progress");
 
@@ -46,6 +44,49 @@ async fn a_run_keeps_to_its_list_of_removals_although_a_pause_ends_while_it_wait
         (!scenario.exists(FIRST_PARTITION).await).then_some(())
     })
     .await;
+}
+
+#[tokio::test]
+async fn a_request_that_joins_a_run_with_a_list_of_removals_still_gets_its_own() {
+    let scenario = Scenario::first_partition_due().await;
+    let service = scenario.serve().await;
+    let lock = format!("select pg_advisory_xact_lock({RUN_LOCK})");
+    let other_process = scenario.open_transaction(&lock).await;
+
+    let body = json!({ "remove_only": [] });
+    let request = service.request("POST", "/v1/runs").json(&body);
+    let started = request.send().await.unwrap();
+    let joined = service.send("POST", "/v1/runs").await;
+    assert_eq!(location(&joined), location(&started));
+
+    drop(other_process);
+    eventually("the removal", async || {
+        (!scenario.exists(FIRST_PARTITION).await).then_some(())
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn a_run_that_finishes_an_unlisted_detach_does_not_repeat_its_failure() {
+    let scenario = Scenario::first_partition_due().await;
+    let service = scenario.serve().await;
+    let reader = scenario.open_transaction("table inbox").await;
+    assert_eq!(scenario.run().await.failures().len(), 1);
+    commit(reader).await;
+
+    let body = json!({ "remove_only": [] });
+    let request = service.request("POST", "/v1/runs").json(&body);
+    let started = request.send().await.unwrap();
+    let run = eventually("the end of the run", async || {
+        let run = get(&service, location(&started)).await;
+        (run["state"] != "running").then_some(run)
+    })
+    .await;
+
+    let steps = run["steps"].as_array().unwrap();
+    let outcomes = Vec::from_iter(steps.iter().map(|step| &step["outcome"]));
+    assert_eq!(outcomes, ["done"], "{run}");
+    assert!(scenario.exists(FIRST_PARTITION).await);
 }
 
 #[tokio::test]
