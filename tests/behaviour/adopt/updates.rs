@@ -42,10 +42,11 @@ async fn adopt_beside(scenario: &Scenario, statements: &str) -> String {
 async fn the_updates_of_a_worker_are_one_warning_but_a_correction_is_none() {
     let scenario = table_with_a_message().await;
     let correction = format!("{FILL}; {WORK} where topic = 'test'");
+    // On PostgreSQL 14, the idle session that inserted the first message may never report it.
     execute_and_count(
         &scenario,
         &correction,
-        "sum(n_tup_upd) = 1 and sum(n_tup_ins) = 501",
+        "sum(n_tup_upd) = 1 and sum(n_tup_ins) >= 500",
     )
     .await;
     let text = adopt(&scenario, &["--dry-run"]).await;
